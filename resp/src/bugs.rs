@@ -67,6 +67,8 @@ pub(crate) enum Bug {
     ConfirmsSubscriptionsEarly,
     /// Does not pass the effect of `CONFIG SET` on to an agent that joins.
     WithholdsOverrides,
+    /// Reports a refusal as a finding before it has outlasted an election.
+    ReportsBriefRefusals,
 }
 
 impl Bug {

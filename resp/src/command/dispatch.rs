@@ -142,15 +142,19 @@ pub(super) fn admit_growth(cx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns the memory limit and the policy in effect, if there is a limit.
+pub(crate) fn memory_limit(keys: &Keyspace, config: &Config) -> Option<(usize, Eviction)> {
+    let own_limit = config.max_memory.map(|max_bytes| (max_bytes, config.eviction));
+    keys.agreed_limit.or(own_limit).filter(|&(max_bytes, _)| max_bytes < usize::MAX)
+}
+
 /// Evicts keys as configured, and fails if the databases still exceed the memory limit.
 pub(crate) fn make_room(keys: &mut Keyspace, config: &Config) -> Result<(), Error> {
-    let own_limit = config.max_memory.map(|max_bytes| (max_bytes, config.eviction));
-    let limit = keys.agreed_limit.or(own_limit).filter(|&(max_bytes, _)| max_bytes < usize::MAX);
-    let Some((max_bytes, policy)) = limit else { return Ok(()) };
+    let Some((max_bytes, policy)) = memory_limit(keys, config) else { return Ok(()) };
     // A transaction or script must not lose keys that it has read or written.
     let policy = if keys.has_savepoint() { Eviction::NoEviction } else { policy };
     if !keys.make_room(max_bytes, policy) {
-        return Err(Error::limit("OOM command not allowed when used memory > 'maxmemory'."));
+        return Err(Error::limit(super::Refusal::Full.text()));
     }
     Ok(())
 }

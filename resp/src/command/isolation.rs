@@ -37,8 +37,9 @@ pub(super) fn check_namespaces(
     };
     used.into_iter().find(|&db| foreign.contains(db)).map_or(Ok(()), |db| {
         Err(Error::limit(format!(
-            "ERR database {db} is another namespace on the leader than on this agent; give all \
-             agents the same --resp-database"
+            "{} {db} is another namespace on the leader than on this agent; give all agents the \
+             same --resp-database",
+            super::Refusal::Mismatch.text()
         )))
     })
 }

@@ -10,6 +10,7 @@ mod dispatch;
 mod error;
 mod float;
 mod isolation;
+mod refusal;
 mod sample;
 mod spec;
 mod table;
@@ -34,11 +35,12 @@ mod string;
 use std::sync::LazyLock;
 
 pub(crate) use self::context::{Block, Context, Effects};
-pub(crate) use self::dispatch::{admit, execute, make_room, needs_leader};
+pub(crate) use self::dispatch::{admit, execute, make_room, memory_limit, needs_leader};
 pub(crate) use self::error::{Error, excerpt};
 #[cfg(feature = "strong")]
 pub(crate) use self::isolation::covers_database;
 pub(crate) use self::isolation::{STRONG_KEYS_MAX, check_isolation, check_nested_isolation};
+pub(crate) use self::refusal::Refusal;
 pub(crate) use self::spec::{Handler, KeyPositions, Spec, numkeys_at};
 pub(crate) use self::stream::StreamRead;
 pub(crate) use self::table::CommandTable;

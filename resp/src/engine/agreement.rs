@@ -51,6 +51,8 @@ struct Announced {
     member: MemberId,
     namespaces: Vec<String>,
     config: Config,
+    /// The values of the [`limits`], unless its release does not announce them.
+    limits: [Option<String>; 4],
 }
 
 impl Agreement {
@@ -70,7 +72,8 @@ impl Engine {
     pub(super) fn announce_settings(&mut self, to: MemberId) {
         let namespaces = self.agreement.namespaces.clone();
         if !namespaces.is_empty() {
-            let settings = admin::shared_settings(&self.config);
+            let mut settings = admin::shared_settings(&self.config);
+            settings.extend(limits(&self.config).map(|(name, value)| (name.to_owned(), value)));
             self.send(to, &Message::Settings { namespaces, settings }, After::Nothing);
         }
     }
@@ -85,7 +88,11 @@ impl Engine {
         let mut config = Config::default();
         admin::apply_shared(&mut config, settings);
         admin::apply_shared(&mut config, &self.overridden_settings());
-        self.agreement.others.insert(name.to_owned(), Announced { member, namespaces, config });
+        let value = |(name, _)| settings.iter().find(|it| it.0 == name).map(|it| it.1.clone());
+        let limits = limits(&config).map(value);
+        self.agreement
+            .others
+            .insert(name.to_owned(), Announced { member, namespaces, config, limits });
         self.compare_settings();
     }
 
@@ -223,7 +230,11 @@ impl Engine {
                 let values = [here, there].map(|namespace| format!("{db}={namespace}"));
                 findings.push((name.clone(), "resp-database", values));
             }
-            let differences = admin::differences(&self.config, &other.config);
+            let limits = limits(&self.config).into_iter().zip(other.limits.clone());
+            let limits =
+                limits.filter_map(|((setting, here), there)| Some((setting, [here, there?])));
+            let differences = admin::differences(&self.config, &other.config)
+                .chain(limits.filter(|(_, [here, there])| here != there));
             findings.extend(differences.map(|(setting, values)| (name.clone(), setting, values)));
         }
         let findings = findings.into_iter().map(|(peer, setting, [here, there])| {
@@ -242,6 +253,16 @@ impl Engine {
             tracing::warn!("{finding}");
         }
     }
+}
+
+/// Returns the limits that the leader applies to the commands of all agents.
+fn limits(config: &Config) -> [(&'static str, String); 4] {
+    [
+        ("resp-max-request", config.max_request_bytes.to_string()),
+        ("resp-max-output", config.max_output_bytes.to_string()),
+        ("resp-script-timeout", weft::text::duration::format(config.script_timeout)),
+        ("resp-script-memory", config.script_memory_bytes.to_string()),
+    ]
 }
 
 fn unconfirmed_limit(name: &str, max_bytes: usize) -> Finding {

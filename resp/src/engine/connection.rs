@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use super::Engine;
 use super::client::{Activity, ClientId, Ending, ReplyMode};
+use crate::command::Refusal;
 
 /// How much input a client may buffer while it waits. Beyond it, its socket is not read.
 const WAITING_INPUT_BYTES_MAX: usize = 64 << 10;
@@ -17,15 +18,19 @@ impl Engine {
         local_addr: String,
     ) -> Result<ClientId, &'static str> {
         if self.progress.is_leaving() {
-            return Err("-ERR the agent is shutting down\r\n");
+            return Err("ERR the agent is shutting down");
         }
-        if self.clients.len() >= self.config.max_clients {
+        if self.has_max_clients() {
             self.counters.connections_rejected += 1;
-            return Err("-ERR max number of clients reached\r\n");
+            return Err(Refusal::TooManyClients.text());
         }
         self.counters.connections_total += 1;
         let permissions = self.config.users.anonymous().cloned().map(Rc::new);
         Ok(self.clients.insert((addr, local_addr), permissions, self.now))
+    }
+
+    pub(super) fn has_max_clients(&self) -> bool {
+        self.clients.len() >= self.config.max_clients
     }
 
     /// Forgets a connection that has closed.

@@ -11,7 +11,7 @@ use super::client::{Activity, ClientId, Ending, ReplyMode};
 use super::{Command, Engine, SessionSpec, admin, modes};
 use crate::acl::Categories;
 use crate::command::args::{check_upgraded, is};
-use crate::command::{self, Context, Effects, Error, Spec};
+use crate::command::{self, Context, Effects, Error, Refusal, Spec};
 use crate::keyspace::WARMED_MAX;
 use crate::leader::Commands;
 use crate::protocol::{Parser, Protocol};
@@ -195,7 +195,7 @@ impl Engine {
         if !self.progress.is_serving() && needs_data(command, self.is_strong(id)) {
             let reason = self.progress.refusal.as_deref();
             let reason = reason.unwrap_or("Redis is loading the dataset in memory");
-            return Err(Error::new(format!("LOADING {reason}")));
+            return Err(Error::new(format!("{} {reason}", Refusal::Loading.text())));
         }
         Ok(command)
     }
@@ -330,10 +330,7 @@ impl Engine {
     /// Refuses a read whose result could be older than the staleness bound.
     pub(super) fn check_freshness<H: Copy>(&self, spec: &Spec<H>) -> Result<(), Error> {
         if self.progress.is_stale && (spec.is(Categories::READ) || spec.is(Categories::SCRIPTING)) {
-            return Err(Error::fixed(
-                "STALE this agent has not heard from its peers within the staleness bound; \
-                 check the mesh with `weft status`",
-            ));
+            return Err(Error::fixed(Refusal::Stale.text()));
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::watch::Watcher;
 use crate::acl::Permissions;
 use crate::bugs::Bug;
 use crate::command::args::is;
-use crate::command::{self, Context, Effects, Error};
+use crate::command::{self, Context, Effects, Error, Refusal};
 use crate::config::DATABASES;
 use crate::keyspace::WARMED_MAX;
 use crate::leader::{Message, Outcome, Request};
@@ -310,9 +310,12 @@ impl Engine {
 
     /// Returns the error for writes while too few agents follow this one.
     pub(super) fn write_refusal(&self) -> Option<Error> {
+        self.lacks_replicas().then_some(Error::fixed(Refusal::NoReplicas.text()))
+    }
+
+    pub(super) fn lacks_replicas(&self) -> bool {
         let wanted = self.config.min_replicas_to_write;
-        (wanted > 0 && self.election.followers() < wanted)
-            .then_some(Error::fixed("NOREPLICAS Not enough good replicas to write."))
+        wanted > 0 && self.election.expected_followers() < wanted
     }
 }
 

@@ -14,8 +14,8 @@ use weft::extension::{After, MESSAGE_BYTES_MAX, MemberId};
 use super::Engine;
 use super::client::{Activity, ClientId, Ending, Pending};
 use crate::bugs::Bug;
-use crate::command::Error;
 use crate::command::args::is;
+use crate::command::{Error, Refusal};
 use crate::leader::{Commands, Message, Outcome, RemoteClock, Request};
 use crate::protocol::Reply;
 
@@ -30,9 +30,7 @@ const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// How long after a refusal requests wait, so that the agents can agree on a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-const NOT_EXECUTED: Error = Error::fixed(
-    "TRYAGAIN no leader executed the command in time; it had no effect and can be repeated",
-);
+const NOT_EXECUTED: Error = Error::fixed(Refusal::NoLeader.text());
 const UNKNOWN_OUTCOME: Error = Error::fixed(
     "ERR contact with the leader was lost; the command may or may not have been executed",
 );
@@ -197,6 +195,7 @@ impl Engine {
         }
         let Some(mut pending) = self.abandon_request(id) else { return };
         if let Some(mut outcome) = outcome {
+            self.refusals.unanswered = None;
             if !self.requests.clocks.contains_key(&from) {
                 name_released_leader(&mut outcome, self.election.name_of(from).unwrap_or_default());
             }
@@ -240,6 +239,7 @@ impl Engine {
                 && pending.deadline <= now
                 && !pending.is_strong
             {
+                self.refusals.unanswered.get_or_insert((self.now, self.now)).1 = self.now;
                 let error = if pending.sent.is_some() { UNKNOWN_OUTCOME } else { NOT_EXECUTED };
                 self.fail_request(id, &error);
             }

@@ -17,6 +17,7 @@
 //! | `modes`, `strong` | Finds the requests to strong databases, and runs them |
 //! | `agreement`, `overrides` | The settings that must be equal on all agents, and their changes |
 //! | `monitor` | The time and number of calls of each command |
+//! | `refusals` | Reports lasting refusals as findings |
 //! | `backup` | Writes an RDB file to a client |
 //! | `admin` | Connection and introspection commands |
 
@@ -36,6 +37,7 @@ mod output;
 mod overrides;
 mod pass;
 mod pubsub;
+mod refusals;
 mod replicas;
 mod scripting;
 #[cfg(test)]
@@ -59,8 +61,8 @@ pub(crate) use self::client::ClientId;
 use self::client::Clients;
 use self::output::BufferPool;
 use crate::command::{self, CommandTable, Error, Spec};
-use crate::config::Config;
-use crate::keyspace::{Fragments, Keyspace};
+use crate::config::{Config, DATABASES};
+use crate::keyspace::{DatabaseStats, Fragments, Keyspace};
 use crate::leader::Election;
 use crate::script::Scripts;
 
@@ -68,6 +70,11 @@ use crate::script::Scripts;
 pub(crate) trait Host {
     /// Invalidates keys in the caches of a namespace, on all peers.
     fn invalidate(&self, namespace: &str, keys: &[&[u8]]) -> Result<(), String>;
+
+    /// Returns whether this peer uses strong mode, but knows no leader of the group.
+    fn lacks_strong_leader(&self) -> bool {
+        false
+    }
 }
 
 /// The state of a server, and counts of events since it started.
@@ -105,6 +112,8 @@ pub struct Stats {
     pub keys: usize,
     /// The size of all databases, as [`Config::max_memory`] counts it.
     pub used_bytes: usize,
+    /// The limit on that size which the servers have agreed on, if there is one.
+    pub max_bytes: Option<usize>,
     /// The number of keys that expired while this server led.
     pub expired: u64,
     /// The number of keys that this server evicted.
@@ -113,8 +122,9 @@ pub struct Stats {
     pub tracked_keys: usize,
     /// Whether reads are refused because of [`Config::max_staleness`].
     pub is_stale: bool,
-    /// The settings that differ from those of other servers.
+    /// The lasting reasons for refusing requests, and the settings that differ from other servers'.
     pub findings: Vec<weft::Finding>,
+    pub(crate) databases: [DatabaseStats; DATABASES],
 }
 
 /// Runs a command that concerns the connection or this agent, and writes its reply.
@@ -197,6 +207,7 @@ pub(crate) struct Engine {
     agreement: agreement::Agreement,
     overrides: overrides::Overrides,
     monitor: monitor::Monitor,
+    refusals: refusals::Refusals,
     fragments: Fragments,
     /// At most one for each client.
     backups: Vec<backup::Backup>,
@@ -251,31 +262,38 @@ impl Engine {
             agreement: agreement::Agreement::default(),
             overrides: overrides::Overrides::new(),
             monitor: monitor::Monitor::default(),
+            refusals: refusals::Refusals::default(),
             fragments: Fragments::default(),
             backups: Vec::new(),
         }
     }
 
     pub(crate) fn stats(&self) -> Stats {
-        let counters = &self.keyspace.counters;
+        let databases: [_; DATABASES] = std::array::from_fn(|db| DatabaseStats {
+            keys: self.key_counts(db).0,
+            ..self.keyspace.stats(db)
+        });
         Stats {
             is_loading: !self.progress.is_serving(),
             is_leader: self.election.is_leader(),
             leader: self.leader_name().map(str::to_owned),
             agents: self.election.ranked().count() + usize::from(self.progress.is_loaded),
             connections: self.clients.len(),
-            hits: counters.hits.get(),
-            misses: counters.misses.get(),
-            keys: (0..crate::config::DATABASES).map(|db| self.key_counts(db).0).sum(),
+            hits: databases.iter().map(|it| it.hits).sum(),
+            misses: databases.iter().map(|it| it.misses).sum(),
+            keys: databases.iter().map(|it| it.keys).sum(),
             used_bytes: self.keyspace.used_bytes(),
-            expired: counters.expired,
-            evicted: counters.evicted,
+            max_bytes: command::memory_limit(&self.keyspace, &self.config).map(|(max, _)| max),
+            expired: self.keyspace.counters.expired,
+            evicted: databases.iter().map(|it| it.evicted).sum(),
+            databases,
             tracked_keys: self.tracked.len(),
             is_stale: self.progress.is_stale,
             findings: self
                 .agreement
                 .findings
                 .iter()
+                .chain(self.lasting_refusals())
                 .cloned()
                 .chain(self.format_finding())
                 .collect(),

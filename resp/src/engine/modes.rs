@@ -12,7 +12,7 @@ use super::Engine;
 use super::client::ClientId;
 use crate::acl::Categories;
 use crate::command::args::database;
-use crate::command::{self, Error, Spec};
+use crate::command::{self, Error, Refusal, Spec};
 use crate::config::DATABASES;
 use crate::leader::{Commands, Message, Request};
 
@@ -34,6 +34,11 @@ impl Modes {
         Self { own, others: BTreeMap::new() }
     }
 
+    /// Returns whether a database is strong by this agent's own setting.
+    pub(super) const fn is_own(&self, db: usize) -> bool {
+        self.own[db]
+    }
+
     /// Refuses a database that is strong only on other agents.
     pub(super) fn check_agreement(&self, db: usize) -> Result<(), Error> {
         if self.own[db] { Ok(()) } else { Err(self.disagreement(db)) }
@@ -53,8 +58,9 @@ impl Modes {
     pub(super) fn disagreement(&self, db: usize) -> Error {
         let found = self.others.values().find(|(_, strong)| strong.is_some_and(|set| set[db]));
         Error::new(format!(
-            "ERR database {db} is strong on {} but not on every agent; give all agents the same \
+            "{} {db} is strong on {} but not on every agent; give all agents the same \
              --resp-strong-databases",
+            Refusal::Mismatch.text(),
             found.map_or("the leader", |(name, _)| name)
         ))
     }

@@ -463,6 +463,7 @@ impl Engine {
         self.monitor.sample(self.now, self.counters.commands, self.keyspace.used_bytes());
         self.fragments.prune(self.now);
         self.prune_settings();
+        self.observe_refusals();
         if self.election.is_chosen() && self.is_outvoted() {
             self.election.step_back();
         }

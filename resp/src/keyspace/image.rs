@@ -91,6 +91,16 @@ impl Keyspace {
     }
 }
 
+/// Returns the deadline in a stored value, if it has one.
+pub(crate) fn image_deadline(image: &[u8]) -> Option<i64> {
+    split(image)?.0.expires_at
+}
+
+/// Replaces the deadline in a stored value that has one.
+pub(crate) fn with_image_deadline(image: &[u8], unix_ms: i64) -> Vec<u8> {
+    [&image[..2], &unix_ms.to_be_bytes(), &image[10..]].concat()
+}
+
 fn split(image: &[u8]) -> Option<(Metadata, &[u8])> {
     let [VERSION, kind, rest @ ..] = image else { return None };
     let (deadline, content) = rest.split_first_chunk()?;

@@ -43,6 +43,8 @@ pub(crate) use self::collection::*;
 pub(crate) use self::commit::Packing;
 use self::database::Database;
 use self::expiries::Expiries;
+#[cfg(feature = "strong")]
+pub(crate) use self::image::{image_deadline, with_image_deadline};
 use self::journal::Journal;
 pub(crate) use self::journal::{CHANNEL_DATABASE, SHARD_CHANNEL_DATABASE, Touched};
 pub(crate) use self::layout::{KEY_BYTES_MAX, Kind, MEMBER_BYTES_MAX, VALUE_BYTES_MAX};
@@ -93,9 +95,19 @@ pub(crate) enum Value<'a> {
 /// Counts of events since the start.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    pub(crate) hits: Cell<u64>,
-    pub(crate) misses: Cell<u64>,
+    hits: [Cell<u64>; DATABASES],
+    misses: [Cell<u64>; DATABASES],
     pub(crate) expired: u64,
+    evicted: [u64; DATABASES],
+}
+
+/// The size and the counters of one database.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DatabaseStats {
+    pub(crate) keys: usize,
+    pub(crate) bytes: usize,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
     pub(crate) evicted: u64,
 }
 
@@ -246,6 +258,18 @@ impl Keyspace {
     /// Returns the number of keys in a database, and how many of them expire.
     pub(crate) fn counts(&self, db: usize) -> (usize, usize) {
         self.databases[db].counts()
+    }
+
+    pub(crate) fn stats(&self, db: usize) -> DatabaseStats {
+        let Counters { hits, misses, evicted, .. } = &self.counters;
+        let (keys, bytes) = (self.counts(db).0, self.databases[db].stored_bytes);
+        DatabaseStats {
+            keys,
+            bytes,
+            hits: hits[db].get(),
+            misses: misses[db].get(),
+            evicted: evicted[db],
+        }
     }
 
     /// Returns the memory that the keys of all databases take.
@@ -404,6 +428,7 @@ impl Keyspace {
         let record = self.live(key);
         record.filter(|_| self.marks_access).inspect(|record| self.note_access(record));
         let counter = if record.is_some() { &self.counters.hits } else { &self.counters.misses };
+        let counter = &counter[self.selected];
         counter.set(counter.get() + u64::from(self.counts_lookups));
         record
     }

@@ -58,7 +58,7 @@ impl Keyspace {
             let Some((db, key)) = self.eviction_candidate(policy) else { return false };
             self.touched.has_evictions = true;
             if self.remove_from(db, &key) {
-                self.counters.evicted += 1;
+                self.counters.evicted[db] += 1;
                 self.notify_in(db, Events::EVICTED, "evicted", &key);
             }
         }
@@ -146,6 +146,16 @@ impl Keyspace {
         });
         let (db, record) = samples.max_by_key(|(_, record)| record.idle_ms(self.now))?;
         Some((db, record.key().into()))
+    }
+
+    /// Returns whether the databases exceed `max_bytes`, and have no key that `policy` may evict.
+    pub(crate) fn is_full(&self, max_bytes: usize, policy: Eviction) -> bool {
+        self.used_bytes() > max_bytes
+            && match policy {
+                Eviction::NoEviction => true,
+                Eviction::AllKeysLru => false,
+                Eviction::VolatileLru => self.databases.iter().all(|it| it.expiring == 0),
+            }
     }
 
     /// Visits the next small part of each database, and deletes expired keys and orphaned elements.

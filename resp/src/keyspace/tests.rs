@@ -16,7 +16,7 @@ fn eviction_spares_a_key_that_is_in_use() {
         assert_eq!(session.run("GET hot"), "$1 v", "after {key} writes");
         assert_eq!(session.run(&format!("SET {key} v")), "+OK");
     }
-    assert!(session.keys.counters.evicted > 900);
+    assert!(session.keys.counters.evicted[0] > 900);
 }
 
 #[test]

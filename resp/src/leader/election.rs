@@ -138,6 +138,12 @@ impl Election {
         self.present().filter(|agent| agent.has_promised).count()
     }
 
+    /// Like [`followers`](Self::followers), but a follower assumes that its leader reaches as many
+    /// agents as it does.
+    pub(crate) fn expected_followers(&self) -> usize {
+        if self.is_chosen() { self.followers() } else { self.present().count() }
+    }
+
     /// Returns the ranked agents that acknowledge messages.
     fn present(&self) -> impl Iterator<Item = &Agent> {
         self.agents.values().filter(|agent| agent.is_reachable && agent.rank.flatten().is_some())

@@ -87,7 +87,7 @@ impl Connections {
         let Accepted { mut stream, addr, local_addr } = accepted;
         let id = match engine.connect(addr, local_addr) {
             Ok(id) => id,
-            Err(reply) => return drop(stream.write(reply.as_bytes())),
+            Err(error) => return drop(stream.write(format!("-{error}\r\n").as_bytes())),
         };
         if let Err(error) = registry.register(stream.source(), Token(id.slot()), Interest::READABLE)
         {

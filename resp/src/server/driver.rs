@@ -43,6 +43,8 @@ impl Driver {
             engine.begin_pass(unix_ms());
             if let Some(databases) = requests.open.filter(|_| !is_open) {
                 is_open = true;
+                let namespaces = || databases.iter().map(|it| it.namespace().to_owned()).collect();
+                self.shared.namespaces.get_or_init(namespaces);
                 engine.open(&databases);
             }
             if requests.leave {

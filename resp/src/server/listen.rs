@@ -8,11 +8,14 @@ use std::str::FromStr;
 use thiserror::Error;
 use weft::text::{excerpt, trim};
 
+/// The port that Redis clients assume.
+const DEFAULT_PORT: u16 = 6379;
+
 /// An address on which a server accepts clients.
 ///
 /// The text form is `IP:PORT` or `unix:PATH`. Parsing also accepts `localhost:PORT`, `:PORT` for
-/// all IPv4 addresses, an absolute path, and the URL forms `redis://IP:PORT`, `tcp://IP:PORT` and
-/// `unix://PATH`.
+/// all IPv4 addresses, a port on loopback, an IP address with port 6379, an absolute path, and the
+/// URL forms `redis://IP:PORT`, `tcp://IP:PORT` and `unix://PATH`.
 ///
 /// ```
 /// use weft_resp::Listen;
@@ -77,13 +80,7 @@ fn unix(path: &str) -> Option<Listen> {
 }
 
 fn tcp(text: &str) -> Option<Listen> {
-    let (host, port) = text.rsplit_once(':')?;
-    let host = match host {
-        "" => "0.0.0.0",
-        _ if host.eq_ignore_ascii_case("localhost") => "127.0.0.1",
-        _ => host,
-    };
-    format!("{host}:{port}").parse().ok().map(Listen::Tcp)
+    weft::text::address::parse(text, Some(DEFAULT_PORT)).map(Listen::Tcp)
 }
 
 #[cfg(test)]
@@ -97,6 +94,8 @@ mod tests {
             ("LocalHost:1", "127.0.0.1:1", true),
             ("redis://[::1]:6380/", "[::1]:6380", true),
             ("tcp://192.0.2.1:6380", "192.0.2.1:6380", false),
+            ("6380", "127.0.0.1:6380", true),
+            ("redis://localhost", "127.0.0.1:6379", true),
             (":6380", "0.0.0.0:6380", false),
             ("unix:a:b", "unix:a:b", true),
             ("unix:///run/a", "unix:/run/a", true),
@@ -110,7 +109,7 @@ mod tests {
 
     #[test]
     fn listen_rejects_other_text_without_showing_passwords() {
-        for text in ["", "6380", "unix:", "cache:6380", "127.0.0.1", "rediss://127.0.0.1:1"] {
+        for text in ["", "65536", "unix:", "cache:6380", "127.0.0", "rediss://127.0.0.1:1"] {
             assert!(text.parse::<Listen>().is_err(), "{text}");
         }
         let error = "redis://:hunter2@127.0.0.1:6380".parse::<Listen>().unwrap_err();

@@ -9,6 +9,7 @@ mod listener;
 mod shared;
 mod socket_file;
 mod stream;
+mod summary;
 mod wakeup;
 
 use std::sync::Arc;
@@ -111,9 +112,10 @@ impl Server {
         #[cfg(feature = "strong")]
         let strong = has_strong.then(|| (mesh.strong_client(), Arc::clone(&wakeup).into()));
         let state = Arc::clone(&shared);
-        let _annotation = mesh
-            .inspector()
-            .annotate(move |summary| summary.findings.extend_from_slice(&state.stats().findings));
+        let _annotation = mesh.inspector().annotate(move |summary| {
+            let stats = state.stats().clone();
+            summary::annotate(summary, stats, state.namespaces.get().map_or(&[], Vec::as_slice));
+        });
         let mesh = mesh.clone();
         let run = move || {
             let name = mesh.name().to_owned();
@@ -192,6 +194,11 @@ impl fmt::Debug for Server {
 }
 
 impl Host for Mesh {
+    #[cfg(feature = "strong")]
+    fn lacks_strong_leader(&self) -> bool {
+        self.strong_metrics().is_none_or(|metrics| !metrics.has_leader)
+    }
+
     fn invalidate(&self, namespace: &str, keys: &[&[u8]]) -> Result<(), String> {
         // Sinks need the keys, not only their hashes.
         self.invalidate_keys(namespace, keys)

@@ -1,7 +1,7 @@
 //! State that a server's handle shares with its thread.
 
 use std::mem;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use weft::Replicated;
 
@@ -12,6 +12,8 @@ use crate::engine::Stats;
 pub(super) struct Shared {
     requests: Mutex<Requests>,
     stats: Mutex<Stats>,
+    /// The namespace of each database.
+    pub(super) namespaces: OnceLock<Vec<String>>,
 }
 
 /// Requests that the thread has not seen yet.

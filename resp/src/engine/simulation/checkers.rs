@@ -31,6 +31,8 @@ pub(super) enum Property {
     Convergent,
     /// That data is a valid Redis database, whose keys share nothing.
     Valid,
+    /// While no write fails, no agent calls itself unhealthy.
+    Healthy,
 }
 
 /// The first counterexample to each property that does not hold.

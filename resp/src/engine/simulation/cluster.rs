@@ -267,6 +267,16 @@ impl Cluster {
         self.agents[&peer].replicas[0].len()
     }
 
+    /// Returns the codes of the refusals that an agent reports.
+    pub(super) fn refusals(&self, peer: PeerAt) -> Vec<String> {
+        self.agents[&peer].engine.lasting_refusals().map(|finding| finding.code.clone()).collect()
+    }
+
+    pub(super) fn critical_finding(&self) -> Option<String> {
+        let mut findings = self.agents.values().flat_map(|agent| agent.engine.lasting_refusals());
+        findings.find(|it| it.severity == weft::Severity::Critical).map(ToString::to_string)
+    }
+
     pub(super) fn now(&self) -> Duration {
         self.sim.now()
     }

@@ -87,6 +87,8 @@ pub(super) struct History {
     pub(super) lone_starter: Option<PeerAt>,
     /// Whether no fault justifies an error reply to a write.
     pub(super) expects_success: bool,
+    /// The first critical finding of any agent while success was expected.
+    pub(super) alarm: Option<String>,
     /// The agents that no fault may stop for long, and from when.
     pub(super) healthy: Vec<(PeerAt, Duration)>,
     pub(super) max_staleness: Option<Duration>,

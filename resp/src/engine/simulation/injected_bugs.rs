@@ -70,3 +70,8 @@ fn evicting_by_one_agents_limit_is_caught() {
 fn dropping_relayed_packets_is_caught() {
     assert_caught(scenarios::bad_link, Property::Available, Bug::DropsRelayed);
 }
+
+#[test]
+fn reporting_a_handover_as_an_outage_is_caught() {
+    assert_caught(scenarios::rolling_restart, Property::Healthy, Bug::ReportsBriefRefusals);
+}

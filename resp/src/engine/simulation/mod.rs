@@ -32,6 +32,7 @@ mod one_server;
 mod order;
 mod outages;
 mod races;
+mod refusals;
 mod run;
 mod scenarios;
 mod starts;

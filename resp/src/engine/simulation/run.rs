@@ -87,6 +87,9 @@ impl Run {
             self.transfers.iter_mut().for_each(|it| it.step(&mut self.cluster, self.is_draining));
             let leaders = self.cluster.leaders();
             self.cluster.step(limit);
+            if self.history.expects_success && self.history.alarm.is_none() {
+                self.history.alarm = self.cluster.critical_finding();
+            }
             if self.cluster.leaders() != leaders {
                 self.burst();
             }
@@ -132,6 +135,7 @@ impl Run {
         violations.extend(
             self.transfers.iter().flat_map(|it| it.check(&mut self.cluster, &self.history)),
         );
+        violations.extend(self.history.alarm.take().map(|alarm| (Property::Healthy, alarm)));
         violations.extend(check_validity(&mut self.cluster));
         let completed = self.history.operations.iter().filter(|o| o.reply().is_some()).count();
         assert!(completed >= COMPLETED_MIN, "only {completed} operations completed");

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::mem::take;
 
-use weft::strong::raw::{Compare, Key, Op, OpResult, Txn, TxnResult};
+use weft::strong::raw::{Compare, Key, Op, OpResult, Txn, TxnResult, lifetimes};
 use weft::strong::{self, Call};
 
 use super::claim::Claim;
+use super::deadlines::Deadlines;
 use super::job::{Group, Job, NOT_EXECUTED, error_reply, unexpected_reply};
 use super::queue::JobGroup;
 use super::scratch::{Attempt, Executed, Interruption};
@@ -24,6 +25,11 @@ pub(super) struct Batch {
     keys: BTreeSet<Key>,
     claim: Claim,
     call: Option<Call>,
+    /// While the call is a read that asks for lifetimes: when it began, in Unix milliseconds.
+    asked_ms: Option<i64>,
+    deadlines: Deadlines,
+    /// Whether the next read must place no claim, because only a plain read learns lifetimes.
+    needs_lifetimes: bool,
     /// While the call is a commit: the values that the jobs saw, and the result of each.
     commit: Option<(Snapshot, Vec<Executed>)>,
 }
@@ -32,7 +38,18 @@ impl Batch {
     pub(super) fn new(JobGroup { jobs, keys }: JobGroup, claim_id: u64) -> Self {
         let db = jobs.first().map_or(0, |job| job.db);
         let claim = Claim::new(db, claim_id);
-        Self { db, jobs, held: keys.clone(), keys, claim, call: None, commit: None }
+        Self {
+            db,
+            jobs,
+            held: keys.clone(),
+            keys,
+            claim,
+            call: None,
+            asked_ms: None,
+            needs_lifetimes: false,
+            deadlines: Deadlines::default(),
+            commit: None,
+        }
     }
 
     fn read_ops(&self) -> Vec<Op> {
@@ -60,7 +77,14 @@ impl Engine {
             }
             let Some(call) = &mut batch.call else {
                 self.drop_late_jobs(batch);
-                let txn = Txn { then: batch.read_ops(), ..Txn::default() };
+                let mut txn = Txn { then: batch.read_ops(), ..Txn::default() };
+                if take(&mut batch.needs_lifetimes) {
+                    txn.then.retain(|op| matches!(op, Op::Get(_) | Op::Scan { .. }));
+                }
+                if txn.is_read_only() {
+                    txn.then.insert(0, lifetimes::request());
+                    batch.asked_ms = Some(self.keyspace.now_ms());
+                }
                 self.start_call(group, batch, txn);
                 continue;
             };
@@ -105,13 +129,23 @@ impl Engine {
         &mut self,
         group: &Group,
         batch: &mut Batch,
-        result: TxnResult,
+        mut result: TxnResult,
     ) -> Result<(), strong::Error> {
         if let Some((snapshot, results)) = batch.commit.take().filter(|_| result.succeeded) {
             self.finish_batch(batch, &snapshot, results);
             return Ok(());
         }
-        let (snapshot, has_turn) = batch.parse(result.results).ok_or_else(unexpected_reply)?;
+        let asked_ms = batch.asked_ms.take().filter(|_| !result.results.is_empty());
+        let left = asked_ms.and_then(|_| lifetimes::decode(&result.results.remove(0)));
+        let (mut snapshot, has_turn) = batch.parse(result.results).ok_or_else(unexpected_reply)?;
+        if let Some(asked_ms) = asked_ms {
+            let times = (asked_ms, self.keyspace.now_ms());
+            batch.deadlines.learn(&snapshot, &left.unwrap_or_default(), times);
+        }
+        if !batch.deadlines.localise(&mut snapshot) {
+            batch.needs_lifetimes = true;
+            return Ok(());
+        }
         self.drop_late_jobs(batch);
         let Attempt { results, mut writes } =
             match self.attempt(batch.db, &mut batch.jobs, &snapshot) {

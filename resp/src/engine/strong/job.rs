@@ -9,7 +9,7 @@ use weft::strong::limits::{KEY_BYTES_MAX, TXN_OPS_MAX};
 use weft::strong::raw::{self, Key, Reply, Txn, TxnResult};
 use weft::strong::{self, Call, Client, Outage};
 
-use crate::command::{Error, STRONG_KEYS_MAX};
+use crate::command::{Error, Refusal, STRONG_KEYS_MAX};
 use crate::engine::Command;
 use crate::engine::client::ClientId;
 use crate::leader::Request;
@@ -19,10 +19,7 @@ const _: () = assert!(STRONG_KEYS_MAX + 2 <= TXN_OPS_MAX);
 /// No call starts with less time than this, because a commit that times out has an unknown outcome.
 const CALL_TIME_MIN: Duration = Duration::from_secs(1);
 
-pub(super) const NOT_EXECUTED: Error = Error::fixed(
-    "TRYAGAIN the strong database did not execute the command in time; it had no effect and can \
-     be repeated",
-);
+pub(super) const NOT_EXECUTED: Error = Error::fixed(Refusal::NoGroup.text());
 
 /// A request of a client. The client holds the commands, and may have disconnected.
 #[derive(Debug)]

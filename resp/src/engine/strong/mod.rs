@@ -16,6 +16,7 @@
 
 mod batch;
 mod claim;
+mod deadlines;
 mod job;
 mod listing;
 mod queue;

@@ -203,6 +203,24 @@ fn skewed_clock_does_not_end_a_ttl() {
 }
 
 #[test]
+fn skewed_clock_does_not_change_the_time_left() {
+    let mut settings = settings(1);
+    settings.clock_skew = seconds(30);
+    let mut cluster = Cluster::strong(1, 2, settings);
+    let [slow, fast] = [0, 1].map(|index| cluster.connect_strong(cluster.agents()[index]));
+    let extend = "EVAL return\tredis.call('pexpire','lock',redis.call('pttl','lock')+20000) 0";
+    for (holder, other) in [(slow, fast), (fast, slow)] {
+        cluster.check(holder, &[("SET lock 1 EX 15", "OK")]);
+        cluster.check(other, &[("TTL lock", "15"), (extend, "1")]);
+        cluster.check(holder, &[("TTL lock", "35"), ("RENAME lock moved", "OK")]);
+        cluster.run_for(seconds(34));
+        cluster.check(other, &[("EXISTS moved", "1")]);
+        cluster.run_for(seconds(2));
+        cluster.check(other, &[("EXISTS moved", "0")]);
+    }
+}
+
+#[test]
 fn settings_of_replicated_databases_do_not_apply() {
     let mut settings = settings(1);
     settings.config.max_memory = Some(1);

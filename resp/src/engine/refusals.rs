@@ -1,0 +1,138 @@
+//! Reports each [`Refusal`] as a finding while the condition behind it lasts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use weft::Finding;
+use weft::Severity::{Critical, Warning};
+use weft::inspect::LASTING;
+
+use super::Engine;
+use crate::bugs::Bug;
+use crate::command::{Refusal, memory_limit};
+use crate::config::DATABASES;
+
+/// A condition that returns within this time has not ended. Expiry, for example, lets a few writes
+/// into a full database.
+const LAPSE_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Refusals {
+    spells: BTreeMap<Refusal, Spell>,
+    /// When the first and the latest request timed out since a leader last responded.
+    pub(super) unanswered: Option<(Duration, Duration)>,
+}
+
+#[derive(Debug)]
+struct Spell {
+    first_at: Duration,
+    last_at: Duration,
+    finding: Finding,
+}
+
+impl Engine {
+    pub(super) fn observe_refusals(&mut self) {
+        let now = self.now;
+        self.refusals
+            .unanswered
+            .take_if(|(_, last)| now >= *last + 2 * LASTING || self.election.is_leader());
+        for refusal in Refusal::all() {
+            let timeouts = self.refusals.unanswered.filter(|_| refusal == Refusal::NoLeader);
+            let began_at = timeouts.map_or(now, |(first, _)| first);
+            let first_at = self.refusals.spells.get(&refusal).map_or(began_at, |it| it.first_at);
+            if let Some(finding) = self.diagnose(refusal).filter(|_| !self.progress.is_leaving()) {
+                self.refusals.spells.insert(refusal, Spell { first_at, last_at: now, finding });
+            }
+        }
+        self.refusals.spells.retain(|_, spell| now < spell.last_at + LAPSE_MAX);
+    }
+
+    pub(super) fn lasting_refusals(&self) -> impl Iterator<Item = &Finding> {
+        let is_hasty = Bug::ReportsBriefRefusals.is(self.election.bug);
+        let lasts = move |spell: &&Spell| spell.last_at >= spell.first_at + LASTING || is_hasty;
+        self.refusals.spells.values().filter(lasts).map(|spell| &spell.finding)
+    }
+
+    /// Returns the finding if clients get this refusal now, from this agent or from its leader.
+    fn diagnose(&self, refusal: Refusal) -> Option<Finding> {
+        let (config, is_serving) = (&self.config, self.progress.is_serving());
+        let (code, text) = match refusal {
+            Refusal::Loading => {
+                (!is_serving).then_some(())?;
+                // The mesh reports the causes that waiting does not resolve as critical.
+                let cause = self.progress.refusal.as_deref();
+                let cause = cause.unwrap_or("the databases are being loaded; wait for the copy");
+                let text = format!("Redis commands get -LOADING: {cause}");
+                return Some(Finding::from_warning("redis_loading", Warning, &text));
+            }
+            Refusal::Full => {
+                let (max, policy) = memory_limit(&self.keyspace, config)?;
+                self.keyspace.is_full(max, policy).then_some(())?;
+                let text = format!(
+                    "Redis writes get -OOM: the databases are full at {max} bytes, and the policy \
+                     {policy} can evict nothing; delete keys, raise --resp-maxmemory or change \
+                     --resp-maxmemory-policy"
+                );
+                ("redis_full", text)
+            }
+            Refusal::NoReplicas => {
+                (is_serving && self.lacks_replicas()).then_some(())?;
+                let text = format!(
+                    "Redis writes get -NOREPLICAS: they need {} more than the leader; start or \
+                     reconnect agents, or lower --resp-min-replicas",
+                    match config.min_replicas_to_write {
+                        1 => "one agent".to_owned(),
+                        count => format!("{count} agents"),
+                    }
+                );
+                ("redis_no_replicas", text)
+            }
+            Refusal::Stale => {
+                (is_serving && self.progress.is_stale).then_some(())?;
+                let text = "Redis reads get -STALE: this agent may lag by more than \
+                            --resp-max-staleness; restore or forget the peers that it waits for, \
+                            or raise the bound";
+                ("redis_stale", text.to_owned())
+            }
+            Refusal::NoLeader => {
+                let is_cut_off = |leader| !self.election.is_reachable(leader);
+                let has_none = self.leader_name().is_none()
+                    || self.election.followed().is_some_and(is_cut_off);
+                let keeps_timing_out =
+                    self.refusals.unanswered.is_some_and(|(first, last)| last >= first + LAPSE_MAX);
+                (is_serving && (has_none || keeps_timing_out)).then_some(())?;
+                let text = "Redis writes fail: no leader answers this agent; check the links with \
+                            `weft doctor`, and the leader's load and scripts";
+                ("redis_no_leader", text.to_owned())
+            }
+            Refusal::NoGroup => {
+                let is_needed = (0..DATABASES).any(|db| self.modes.is_own(db));
+                (is_needed && self.host.lacks_strong_leader()).then_some(())?;
+                let text = "commands on strong Redis databases fail: no voter leads; start voters \
+                            with --voters and --strong-dir, and see `weft strong status`";
+                ("redis_no_voters", text.to_owned())
+            }
+            Refusal::Mismatch => {
+                let foreign = self.agreement.foreign_databases(self.election.followed());
+                let differs = |db| config.strong_databases[db] != self.modes.is_own(db);
+                let db = (0..DATABASES).find(|&db| foreign.contains(db) || differs(db))?;
+                let setting = if differs(db) { "strong-databases" } else { "database" };
+                let text = format!(
+                    "commands on Redis database {db} fail: other agents store it elsewhere; give \
+                     all agents the same --resp-{setting}"
+                );
+                ("redis_database_refused", text)
+            }
+            Refusal::TooManyClients => {
+                self.has_max_clients().then_some(())?;
+                let text = format!(
+                    "new Redis connections are refused at the limit of {}; close some, or raise \
+                     --resp-max-clients and the limit on open files",
+                    config.max_clients
+                );
+                ("redis_max_clients", text)
+            }
+        };
+        Some(Finding::from_warning(code, Critical, &text))
+    }
+}
