@@ -87,6 +87,8 @@ pub(crate) struct StoreClient {
     write_permits: Arc<Semaphore>,
     attempts: AtomicU64,
     failures: AtomicU64,
+    /// Reports a transient failure to the mesh.
+    pub(crate) on_failure: std::sync::OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 /// A write, shared by its caller and its attempts.
@@ -151,6 +153,7 @@ impl StoreClient {
             write_permits: Arc::new(Semaphore::new(WRITES_MAX)),
             attempts: AtomicU64::new(0),
             failures: AtomicU64::new(0),
+            on_failure: std::sync::OnceLock::new(),
         }
     }
 
@@ -201,11 +204,16 @@ impl StoreClient {
         self.attempts.fetch_add(1, Relaxed);
         let response = self.send(&write, limit).await;
         if matches!(response, None | Some(Err(StoreError::Transient(_)))) {
-            self.failures.fetch_add(1, Relaxed);
+            self.count_failure();
         } else {
             self.record_response(Operation::for_changes(&write.changes));
         }
         response
+    }
+
+    fn count_failure(&self) {
+        self.failures.fetch_add(1, Relaxed);
+        self.on_failure.get().iter().for_each(|report| report());
     }
 
     pub(crate) async fn sweep(&self) -> Result<(), StoreError> {
@@ -352,7 +360,7 @@ impl<'a> Attempt<'a> {
         let Err(error @ StoreError::Transient(_)) = result else {
             return self.client.record_response(self.operation);
         };
-        self.client.failures.fetch_add(1, Relaxed);
+        self.client.count_failure();
         if !self.client.is_open(self.operation) {
             tracing::warn!(%error, "store call failed");
         }

@@ -77,8 +77,8 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     /// ones, which are invalidated when the write arrives.
     ///
     /// The queue is in memory and is lost if the process exits. Beyond `changes` or 64 MiB,
-    /// the oldest write is discarded, invalidated and counted in `weft_store_owed_lost_total`. So
-    /// is a queued write that the store rejects with a permanent error. A queued
+    /// further writes fail with a transient error. A queued write that the store rejects with a
+    /// permanent error is discarded, invalidated and counted in `weft_store_owed_lost_total`. A queued
     /// [`put_many`](StoredCache::put_many) is stored or discarded whole. A write replaces an earlier
     /// one in the queue only if it is the next write of all that one's keys.
     #[doc(alias("write_behind", "write_back"))]
@@ -167,6 +167,9 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
         let (differences, counts) = (Arc::<Differences>::default(), Arc::<Counts>::default());
         let scopes = store_scope.into_iter().chain([Scope::Cache(cache.instance_id())]);
         let (client, order) = (rows.client(), Order::shared(scopes.collect()));
+        let subject = format!("calls to the store of {}", cache.namespace());
+        let error = "it times out or is unavailable; check the store and the network to it";
+        client.on_failure.get_or_init(|| Box::new(cache.refusal_counter(subject, error)));
         let in_doubt = InDoubtTracker::default();
         runtime.spawn(in_doubt.clone().resolve(Arc::clone(client), (*cache).clone()));
         let writer =

@@ -81,10 +81,6 @@ impl Queue {
         self.changes
     }
 
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         self.tickets_by_key.contains_key(key)
     }
@@ -95,9 +91,14 @@ impl Queue {
         Some(write.value(write.changes.iter().find(|change| change.key == key)?))
     }
 
-    /// Adds a write at the back, and drops those that have become redundant.
-    pub(super) fn push(&mut self, mut write: QueuedWrite) {
-        let Some(ticket) = write.claims.first().map(|claim| claim.ticket()) else { return };
+    /// Adds a write at the back, and drops those that have become redundant. Changes nothing and
+    /// returns `false` if the queue would then exceed a limit.
+    pub(super) fn push(
+        &mut self,
+        mut write: QueuedWrite,
+        (changes_max, bytes_max): (usize, usize),
+    ) -> bool {
+        let Some(ticket) = write.claims.first().map(|claim| claim.ticket()) else { return true };
         // The write itself is a candidate, because a later one may have failed sooner.
         let mut candidates = BTreeSet::from([ticket]);
         for change in write.changes.iter() {
@@ -111,14 +112,17 @@ impl Queue {
         self.next_position += 1;
         self.order.insert(write.position, ticket);
         self.writes.insert(ticket, write);
-        for candidate in candidates {
-            if self.is_superseded(candidate) {
-                self.remove(candidate);
-            }
+        candidates.retain(|&candidate| self.is_superseded(candidate));
+        let freed = candidates.iter().map(|candidate| &*self.writes[candidate].changes);
+        let fits = self.changes - freed.clone().map(<[_]>::len).sum::<usize>() <= changes_max
+            && self.bytes - freed.map(size).sum::<usize>() <= bytes_max;
+        for redundant in if fits { candidates } else { BTreeSet::from([ticket]) } {
+            self.remove(redundant);
         }
+        fits
     }
 
-    /// Removes a write, unless it was evicted or superseded.
+    /// Removes a write, unless it was superseded.
     pub(super) fn remove(&mut self, ticket: u64) -> Option<QueuedWrite> {
         let write = self.writes.remove(&ticket)?;
         self.order.remove(&write.position);
@@ -133,10 +137,6 @@ impl Queue {
             }
         }
         Some(write)
-    }
-
-    pub(super) fn pop_front(&mut self) -> Option<QueuedWrite> {
-        self.remove(*self.order.values().next()?)
     }
 
     /// Returns up to `writes_max` writes that can be sent now. No two of them share a key.

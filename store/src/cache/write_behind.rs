@@ -4,7 +4,6 @@
 //! queued write keeps its claims, so it neither overtakes an earlier write nor is overtaken by a
 //! later one. A write that keeps failing is isolated by halving the batch, and moves to the back.
 
-use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,8 +46,6 @@ pub(super) struct Writer {
 #[derive(Default)]
 struct State {
     queue: Queue,
-    /// Keys that were evicted from the full queue and are still to be invalidated.
-    evicted: KeySet,
     lost: u64,
     /// The replay task has taken work and not yet finished it.
     is_busy: bool,
@@ -57,8 +54,8 @@ struct State {
 }
 
 impl State {
-    fn has_work(&self) -> bool {
-        self.queue.changes() > 0 || !self.evicted.is_empty()
+    const fn has_work(&self) -> bool {
+        self.queue.changes() > 0
     }
 }
 
@@ -95,16 +92,13 @@ impl WriteQueue {
         changes.iter().any(|change| state.queue.contains(&change.key))
     }
 
-    /// Queues a write, and evicts the oldest writes beyond the limits.
-    fn push(&self, write: QueuedWrite) {
-        self.state.send_modify(|state| {
-            state.queue.push(write);
-            while state.queue.changes() > self.keys_max || state.queue.bytes() > BYTES_MAX {
-                let Some(oldest) = state.queue.pop_front() else { break };
-                oldest.changes.iter().for_each(|change| state.evicted.insert(change.key.clone()));
-                state.lost += oldest.changes.len() as u64;
-            }
-        });
+    fn push(&self, write: QueuedWrite) -> Result<(), StoreError> {
+        let limits = (self.keys_max, BYTES_MAX);
+        if self.state.send_if_modified(|state| state.queue.push(write, limits)) {
+            return Ok(());
+        }
+        let error = "the write-behind queue is full; restore the store, or raise `owed_writes`";
+        Err(StoreError::Transient(error.into()))
     }
 
     async fn wait_until(&self, condition: impl FnMut(&State) -> bool) {
@@ -136,7 +130,7 @@ impl Writer {
                 Err(error) => return Err(error),
             }
         }
-        self.queue.push(QueuedWrite::new(changes, claims, start));
+        self.queue.push(QueuedWrite::new(changes, claims, start))?;
         Ok(Saved::Owed)
     }
 
@@ -157,16 +151,9 @@ impl Writer {
         let mut batch_max = BATCH_CHANGES_MAX;
         loop {
             self.queue.wait_until(|state| state.has_work() || state.is_closed).await;
-            let mut work = None;
-            self.queue.state.send_modify(|state| {
-                state.is_busy = state.has_work();
-                work = state.is_busy.then(|| (mem::take(&mut state.evicted), state.lost));
-            });
-            let Some((evicted, lost)) = work else { return self.in_doubt.close() };
-            if !evicted.is_empty() {
-                let namespace = cache.namespace();
-                tracing::warn!(namespace, lost, "write-behind queue is full; discarded its oldest");
-                evicted.invalidate(&cache).await;
+            self.queue.state.send_modify(|state| state.is_busy = state.has_work());
+            if !self.queue.state.borrow().is_busy {
+                return self.in_doubt.close();
             }
             let batch = self.queue.state.borrow().queue.next_batch(batch_max);
             if batch.changes.is_empty() {
@@ -233,7 +220,7 @@ impl Writer {
         self.queue.state.send_modify(|state| {
             if let Some(mut write) = state.queue.remove(ticket) {
                 write.timeout = timeout.unwrap_or_default();
-                state.queue.push(write);
+                state.queue.push(write, (usize::MAX, usize::MAX));
             }
         });
     }

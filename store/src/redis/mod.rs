@@ -54,6 +54,8 @@ struct Shared {
     scope: String,
     is_server_checked: AtomicBool,
     is_scripting_denied: AtomicBool,
+    /// Held from `WATCH` to `EXEC`, because all writes share the connection and so its watches.
+    transaction: tokio::sync::Mutex<()>,
     clock: ServerClock,
     /// When a connection manager was last made to reconnect.
     reconnected: Mutex<Option<Instant>>,

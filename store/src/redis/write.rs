@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use redis::aio::ConnectionLike;
-use redis::{RedisResult, cmd, from_redis_value, pipe};
+use redis::{RedisResult, Value, cmd, from_redis_value, pipe};
 
 use super::RedisStore;
 use super::errors::{foreign_key, has_code, is_demotion, is_reply, mentions, to_store_error};
@@ -165,8 +165,9 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
                 if !changes.is_empty() && matches!(outcome, Outcome::Applied) {
                     self.shared.is_scripting_denied.store(true, Relaxed);
                     tracing::warn!(
-                        "Redis denies the store's script, so a write from a lost connection can \
-                         overwrite a later one; allow EVAL and the hash and keyspace commands"
+                        "Redis denies the store's script, so writes are sent one at a time, and \
+                         only WATCH keeps a delayed one from overwriting a later one; allow \
+                         EVAL and the hash and keyspace commands"
                     );
                 }
                 Ok(outcome)
@@ -208,14 +209,18 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
         })
     }
 
-    /// Writes without a script. The check for foreign keys is a separate request, and there is no
-    /// fence.
+    /// Writes without a script. `WATCH` takes the place of the fence: a delayed transaction fails if
+    /// any client has written one of its keys since.
     async fn run_transaction(&self, changes: &[Change]) -> RedisResult<Outcome> {
         if changes.is_empty() {
             return Ok(Outcome::Applied);
         }
         let keys: Vec<Vec<u8>> = changes.iter().map(|change| self.key(&change.key)).collect();
-        let mut check = pipe();
+        let _turn = self.shared.transaction.lock().await;
+        // An ACL that also denies these must not stop the write.
+        let (mut watch, mut check) = (pipe(), pipe());
+        watch.cmd("UNWATCH").cmd("WATCH").arg(&keys).ignore_errors();
+        watch.query_async::<Vec<Value>>(&mut self.connection.clone()).await?;
         for key in &keys {
             check.cmd("HKEYS").arg(key);
         }
@@ -227,24 +232,32 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
                 return Ok(Outcome::Foreign(index));
             }
         }
+        // `Pipeline::atomic` would discard the error of a failed `EXEC`.
         let mut write = pipe();
-        if changes.iter().all(|change| change.value.is_none()) {
-            // A full server refuses to queue any command, but runs a plain `DEL`.
-            write.cmd("DEL").arg(&keys);
-        } else {
-            // `Pipeline::atomic` would discard the error of a failed `EXEC`.
-            write.cmd("MULTI").cmd("DEL").arg(&keys);
-            for (key, change) in keys.iter().zip(changes) {
-                let Some(stored) = &change.value else { continue };
-                write.cmd("HSET").arg(key).arg("value").arg(&stored.bytes);
-                write.arg("codec").arg(&stored.codec);
-                if let Some(ms) = ttl_ms(stored) {
-                    write.cmd("PEXPIRE").arg(key).arg(ms);
-                }
+        write.cmd("MULTI").cmd("DEL").arg(&keys);
+        for (key, change) in keys.iter().zip(changes) {
+            let Some(stored) = &change.value else {
+                // Deleting a key that does not exist would not stop a delayed write of it.
+                write.cmd("HSET").arg(key).arg("value").arg("").cmd("DEL").arg(key);
+                continue;
+            };
+            write.cmd("HSET").arg(key).arg("value").arg(&stored.bytes);
+            write.arg("codec").arg(&stored.codec);
+            if let Some(ms) = ttl_ms(stored) {
+                write.cmd("PEXPIRE").arg(key).arg(ms);
             }
-            write.cmd("EXEC");
         }
-        write.exec_async(&mut self.connection.clone()).await?;
-        Ok(Outcome::Applied)
+        write.cmd("EXEC");
+        match self.query_each(write).await {
+            Ok(replies) if replies.last() == Some(&Some(Value::Nil)) => Ok(Outcome::Fenced),
+            // A full server refuses to queue any command, but runs a plain `DEL`.
+            Err(error)
+                if has_code(&error, "OOM") && changes.iter().all(|it| it.value.is_none()) =>
+            {
+                cmd("DEL").arg(&keys).exec_async(&mut self.connection.clone()).await?;
+                Ok(Outcome::Applied)
+            }
+            result => result.map(|_| Outcome::Applied),
+        }
     }
 }

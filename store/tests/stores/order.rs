@@ -152,6 +152,23 @@ async fn redis_write_does_not_start_after_it_has_timed_out() {
     assert_eq!(value(&redis(server.url()).await, "flag").await.as_deref(), Some("new"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn redis_order_survives_delayed_requests_without_scripts() {
+    let server = Server::start(Kind::Redis).await;
+    let client = ::redis::Client::open(server.url()).expect("a valid address");
+    let mut direct = client.get_multiplexed_async_connection().await.expect("a running server");
+    let deny = ::redis::cmd("ACL").arg(&["SETUSER", "default", "-eval"]).clone();
+    deny.exec_async(&mut direct).await.expect("the server is running");
+    tokio::join!(
+        check_delayed_request(&server, redis, true, Some("new")),
+        check_delayed_request(&server, redis, false, None),
+    );
+    deny.clone().arg(&["-watch", "-unwatch"]).exec_async(&mut direct).await.expect("a valid rule");
+    let users = cache(&mesh().await, redis(server.url()).await, 0);
+    write_until_stored(&users, "plain", Some("new")).await;
+    assert_eq!(value(&redis(server.url()).await, "plain").await.as_deref(), Some("new"));
+}
+
 macro_rules! tests {
     ($open:ident, $kind:expr) => {
         mod $open {

@@ -38,16 +38,17 @@ async fn queued_group_with_a_failing_key_is_not_applied_in_part() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn queued_group_is_evicted_whole() {
+async fn group_is_refused_whole() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let users = store.cache(&mesh, "users", 3);
     store.state().is_down = true;
     queue(&users, &[("a", "1"), ("b", "1")]).await;
-    queue(&users, &[("c", "1"), ("d", "1")]).await;
+    let group = ["c", "d"].map(|key| (key, Some("1".to_owned())));
+    users.put_many(group, None).await.expect_err("the queue is full");
     store.state().is_down = false;
     drain(&users).await;
-    assert_eq!(stored(&store, "abcd").await, "- - 1 1");
-    assert_eq!(users.fetch("b").await.expect("the store is available"), None);
+    assert_eq!(stored(&store, "abcd").await, "1 1 - -");
+    assert_eq!(users.fetch("c").await.expect("the store is available"), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -275,19 +275,22 @@ async fn write_behind_queues_later_writes_of_a_queued_key() {
 }
 
 #[tokio::test]
-async fn write_behind_overflow_discards_and_counts_the_oldest_write() {
+async fn write_behind_overflow_refuses_the_new_write() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(2)).await;
-    store.set("a", Some("old")).await;
+    store.set("c", Some("old")).await;
     store.is_down.store(true, SeqCst);
-    for key in ["a", "b", "c"] {
+    for key in ["a", "b"] {
         users.put(key, "new".into()).await.expect("the write is queued");
     }
-    wait_until("the oldest is invalidated", async || users.get("a").is_none()).await;
-    assert!((metric(&mesh, "weft_store_owed_lost_total") - 1.0).abs() < 0.1);
+    let error = users.put("c", "new".into()).await.expect_err("the queue is full");
+    assert!(format!("{error:?}").contains("raise `owed_writes`"), "{error:?}");
+    users.put("b", "newer".into()).await.expect("the write replaces a queued one");
     store.is_down.store(false, SeqCst);
     timeout(TIMEOUT, users.wait_for_owed()).await.expect("the queue drains");
-    assert_eq!(users.fetch("a").await.expect("the store responds").as_deref(), Some("old"));
-    assert_eq!(store.value("c").await.as_deref(), Some("new"));
+    assert!(metric(&mesh, "weft_store_owed_lost_total") < 0.1);
+    for (key, value) in [("a", "new"), ("b", "newer"), ("c", "old")] {
+        assert_eq!(store.value(key).await.as_deref(), Some(value));
+    }
 }
 
 #[tokio::test]

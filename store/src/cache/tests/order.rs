@@ -106,12 +106,12 @@ async fn order_hung_replay_is_not_overtaken_and_blocks_no_other_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn order_evicted_write_in_flight_is_not_overtaken() {
+async fn order_replaced_write_in_flight_is_not_overtaken() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let users = store.cache(&mesh, "users", 1);
     users.put("k", "held".into()).await.expect("the write is queued");
     store.state().is_down = true;
-    users.put("other", "1".into()).await.expect("the write evicts the first one");
+    users.put("other", "1".into()).await.expect_err("the queue is full");
     store.state().is_down = false;
     overtake(&store, users.put("k", "new".into())).await.expect("the write is stored or queued");
     assert_final(&store, &users, Some("new")).await;
