@@ -21,6 +21,8 @@ const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// SCHEME://[[USER][:PASSWORD]@]HOST[:PORT][,HOST[:PORT]...][/PATH][?OPTION=VALUE[&...]]
 /// ```
 ///
+/// Several servers can also be a list of URLs of one scheme, such as `nats://a,nats://b`.
+///
 /// The credentials end at the last `@`. `%XX` escapes are decoded everywhere but in hosts. A scheme
 /// that ends in `+tls` selects TLS, as do `rediss` and `tls`, which are `redis+tls` and `nats+tls`.
 ///
@@ -73,7 +75,44 @@ fn parse_host(text: &str) -> Result<(String, Option<u16>), BrokerError> {
 impl FromStr for ServerUrl {
     type Err = BrokerError;
 
-    fn from_str(url: &str) -> Result<Self, BrokerError> {
+    fn from_str(text: &str) -> Result<Self, BrokerError> {
+        let scheme = weft::text::trim(text).split_inclusive("://").next().unwrap_or_default();
+        let next_url = |text: &str| {
+            let mut commas = text.match_indices(',').map(|(at, _)| at);
+            commas.find(|at| text[at + 1..].trim_start().starts_with(scheme)).unwrap_or(text.len())
+        };
+        let (first, mut rest) = text.split_at(next_url(text));
+        let mut url = Self::parse_one(first)?;
+        while let Some(list) = rest.strip_prefix(',') {
+            let next;
+            (next, rest) = list.split_at(next_url(list));
+            url.add_servers(Self::parse_one(next)?)?;
+        }
+        url.check_common_options()?;
+        Ok(url)
+    }
+}
+
+impl ServerUrl {
+    /// Adds the hosts of a further URL in a list. Any of the URLs can give the other parts.
+    fn add_servers(&mut self, other: Self) -> Result<(), BrokerError> {
+        fn unite<T: Default + PartialEq>(own: &mut T, other: T) -> bool {
+            if *own == T::default() {
+                *own = other;
+                return true;
+            }
+            other == T::default() || other == *own
+        }
+        self.hosts.extend(other.hosts);
+        let agree = unite(&mut self.user, other.user)
+            && unite(&mut self.password, other.password)
+            && unite(&mut self.path, other.path)
+            && unite(&mut self.options, other.options);
+        let problem = "its servers have different credentials, paths or options; give them once";
+        if agree { Ok(()) } else { Err(invalid(problem)) }
+    }
+
+    fn parse_one(url: &str) -> Result<Self, BrokerError> {
         let is_word = |text: &str, extra: char| {
             !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == extra)
         };
@@ -90,6 +129,9 @@ impl FromStr for ServerUrl {
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
+        if hosts.ends_with(':') && path.starts_with('/') {
+            return Err(invalid("it has a second scheme; separate URLs of one scheme by commas"));
+        }
         let mut options = BTreeMap::new();
         for option in query.split('&').filter(|option| !option.is_empty()) {
             let Some((name, value)) = option.split_once('=').filter(|(name, _)| is_word(name, '_'))
@@ -100,20 +142,16 @@ impl FromStr for ServerUrl {
                 return Err(invalid(format_args!("the option `{name}` is repeated; keep one")));
             }
         }
-        let url = Self {
+        Ok(Self {
             scheme: scheme.to_ascii_lowercase(),
             user: Some(decode(user)?).filter(|user| !user.is_empty()),
             password: Some(decode(password)?).filter(|password| !password.is_empty()),
-            hosts: hosts.split(',').map(parse_host).collect::<Result<_, _>>()?,
+            hosts: hosts.split(',').map(str::trim).map(parse_host).collect::<Result<_, _>>()?,
             path: decode(path)?,
             options,
-        };
-        url.check_common_options()?;
-        Ok(url)
+        })
     }
-}
 
-impl ServerUrl {
     fn check_common_options(&self) -> Result<(), BrokerError> {
         let has = |name| self.options.contains_key(name);
         if self.password.is_some() && has("password_file") {
@@ -286,12 +324,25 @@ mod tests {
     }
 
     #[test]
+    fn list_of_urls_equals_a_list_of_hosts() {
+        for (list, single) in [
+            ("nats://a:4222,nats://b:4222", "nats://a:4222,b:4222"),
+            ("nats://u:p@a, nats://u:p@b/, nats://c, d", "nats://u:p@a,b,c,d"),
+            ("tls://a,tls://b?ca_file=x", "tls://a,b?ca_file=x"),
+        ] {
+            assert_eq!(list.parse::<ServerUrl>().unwrap(), single.parse().unwrap());
+        }
+    }
+
+    #[test]
     fn errors_name_the_cause_and_hide_the_secret() {
         for (text, cause) in [
             ("hunter2", "no scheme"),
             ("ann:hunter2@host://x", "no scheme"),
             ("redis://ann:hunter2", "port"),
             ("redis://:hunter2", "host"),
+            ("nats://u:hunter2@a,nats://u:other@b", "different credentials"),
+            ("nats://:hunter2@a,tls://b", "one scheme"),
             ("redis://:hunter2@", "host"),
             ("redis://:hunter2@host:0", "port"),
             ("redis://:hunter2@ho st", "host"),

@@ -161,3 +161,17 @@ fn gap_and_lag_survive_the_candidate_that_saw_them() {
     assert!(status.incomplete && status.gaps == 0 && status.lag_ms > 100_000, "{status:?}");
     assert!(has_finding(&successor, "sink_gap"));
 }
+
+#[test]
+fn gap_is_reported_until_any_candidate_dismisses_it() {
+    let (mut sim, target) = (Sim::new(1), Troubled::default());
+    let [(first, a), (_, b)] = ["a", "b"].map(|name| start_candidate(&mut sim, name, &target));
+    for (duration, operator) in [(3_700 * SECOND, &b), (5 * SECOND, &a)] {
+        sim.mesh(first).invalidate_tag("pages", "news").try_now().unwrap();
+        sim.run_for(duration);
+        assert!(has_finding(&a, "sink_gap") && has_finding(&b, "sink_gap"));
+        assert_eq!(operator.dismiss(), 1);
+        sim.run_for(2 * SECOND);
+        assert!(!a.status().incomplete && !b.status().incomplete);
+    }
+}

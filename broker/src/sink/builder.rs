@@ -119,6 +119,12 @@ impl SinkRunner {
         self.monitor.backlog.update(|machine, _| machine.skip(key)) > 0
     }
 
+    /// Ends the findings `sink_gap` and `sink_refused` on all candidates, and returns their number.
+    /// Call it after clearing the target.
+    pub fn dismiss(&self) -> usize {
+        self.monitor.dismiss_losses()
+    }
+
     /// Keeps delivering for up to two seconds, saves its state and hands over to the next candidate.
     /// Call this before [`Mesh::leave`], and check [`SinkStatus::abandoned`] afterwards.
     pub async fn stop(&self) {

@@ -119,9 +119,11 @@ impl<'a> Keeper<'a> {
         let (cursor, server) =
             backlog.with(|it, _| (it.progress.take_safe(), it.recent.server().cloned()));
         for code in LOSSES {
-            let saved = shared.get::<Finding>(code).zip(shared.lifetime(code));
-            if let Some((finding, lifetime)) = self.monitor.merge_loss(code, saved) {
-                shared.set(code, &finding, Some(lifetime)).await?;
+            let saved = shared.get::<Finding>(code);
+            match self.monitor.merge_loss(code, saved.as_ref()) {
+                merged if merged == saved => {}
+                Some(finding) => shared.set(code, &finding, None).await?,
+                None => shared.remove(code).await?,
             }
         }
         let is_noted =

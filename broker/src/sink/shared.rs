@@ -134,6 +134,10 @@ impl<'a> SharedState<'a> {
         self.write(ttl.into_iter().fold(set, ReplicatedWrite::ttl)).await
     }
 
+    pub(super) async fn remove(&self, field: &str) -> Result<(), WriteFailed> {
+        self.write(self.values.delete(self.key(field))).await
+    }
+
     /// Returns the number of entries of all sinks.
     pub(super) fn len(&self) -> usize {
         self.values.len()

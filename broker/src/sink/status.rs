@@ -13,7 +13,7 @@ use super::change::{Change, Gap};
 use super::machine::Outcome;
 use super::rules::{OnGap, Rules};
 
-/// How long a finding about a past event stays. This is long enough for an alert to fire.
+/// How long an informational finding about a past event stays.
 const FINDING_RETENTION: Duration = Duration::from_secs(3_600);
 /// The minimum interval between two log events with one code.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -21,12 +21,11 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const CONDITION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A lag beyond this is a finding. A failover with its failure detection takes less.
 const LAG_MAX: Duration = Duration::from_secs(30);
-/// Copies of a finding count as equal if they expire within this time of each other.
-const EXPIRY_TOLERANCE: Duration = Duration::from_secs(5);
 
 const GAP: &str = "sink_gap";
 const REFUSED: &str = "sink_refused";
-/// The findings about changes that will never be delivered. All candidates share them.
+/// The findings about changes that will never be delivered. All candidates share them, until one
+/// dismisses them.
 pub(super) const LOSSES: [&str; 2] = [GAP, REFUSED];
 const NOT_SAVED: &str = "sink_state_not_saved";
 const FILE_NOT_SAVED: &str = "sink_backlog_not_saved";
@@ -58,7 +57,7 @@ pub struct SinkStatus {
     pub lag_ms: u64,
     /// The keys and prefixes that are [set aside](super::SinkRunner::set_aside), by any candidate.
     pub set_aside: u64,
-    /// Whether any candidate has reported a gap or a refusal in the last hour.
+    /// Whether any candidate has reported a gap or a refusal that was not dismissed.
     pub incomplete: bool,
     /// After the runner has stopped, the items that it left to neither a file nor another candidate.
     pub abandoned: u64,
@@ -93,6 +92,8 @@ struct State {
     status: SinkStatus,
     /// The findings by code, each with the time at which it expires.
     findings: BTreeMap<&'static str, (Finding, Option<Instant>)>,
+    /// The [`LOSSES`] that were reported or dismissed here since they were last saved.
+    unsaved: std::collections::BTreeSet<&'static str>,
     logged_at: BTreeMap<String, Instant>,
     #[cfg(test)]
     gaps: Vec<String>,
@@ -225,22 +226,30 @@ impl Monitor {
         }
     }
 
-    /// Compares one of the [`LOSSES`] with its `saved` copy, each with the time that it has left.
-    /// Adopts a newer copy, and returns the local finding if that must be saved.
+    /// Adopts the `saved` copy of one of the [`LOSSES`], unless it lacks a change that was made here.
+    /// Returns the finding that should be saved.
     pub(super) fn merge_loss(
         &self,
         code: &'static str,
-        saved: Option<(Finding, Duration)>,
-    ) -> Option<(Finding, Duration)> {
-        let (mut state, now) = (self.state(), self.runtime.now());
-        let local = state.findings.get(code).cloned();
-        let local =
-            local.and_then(|(finding, end)| Some((finding, end?.checked_duration_since(now)?)));
-        let [own, other] = [&local, &saved].map(|it| it.as_ref().map_or(Duration::ZERO, |it| it.1));
-        if let Some((finding, _)) = saved.filter(|_| other > own + EXPIRY_TOLERANCE) {
-            state.findings.insert(code, (finding, Some(now + other)));
+        saved: Option<&Finding>,
+    ) -> Option<Finding> {
+        let mut state = self.state();
+        let local = state.findings.remove(code).map(|(finding, _)| finding);
+        if local.as_ref() == saved {
+            state.unsaved.remove(code);
         }
-        local.filter(|_| own > other + EXPIRY_TOLERANCE)
+        let merged = if state.unsaved.contains(code) { local } else { saved.cloned() };
+        state.findings.extend(merged.clone().map(|finding| (code, (finding, None))));
+        merged
+    }
+
+    /// Returns the number of findings that it has ended.
+    pub(super) fn dismiss_losses(&self) -> usize {
+        let mut state = self.state();
+        let ended =
+            Vec::from_iter(LOSSES.into_iter().filter(|code| state.findings.remove(code).is_some()));
+        state.unsaved.extend(&ended);
+        ended.len()
     }
 
     /// Returns the gaps that were recorded since the last call.
@@ -326,12 +335,17 @@ impl Monitor {
         severity: Severity,
         problem: &str,
         remedy: &str,
-        expires: bool,
+        is_past: bool,
     ) {
         let mut state = self.state();
         let message = format!("sink {}: {problem}", state.status.name);
-        let end = expires.then(|| self.runtime.now() + FINDING_RETENTION);
-        state.findings.insert(code, (Finding::new(code, severity, message, remedy), end));
+        let (mut remedy, is_loss) = (remedy.to_owned(), LOSSES.contains(&code));
+        if is_loss {
+            remedy += &format!("; then run `weft sink dismiss {}`", self.name);
+            state.unsaved.insert(code);
+        }
+        let end = (is_past && !is_loss).then(|| self.runtime.now() + FINDING_RETENTION);
+        state.findings.insert(code, (Finding::new(code, severity, message, &remedy), end));
         drop(state);
         self.log(code, severity, &format!("{problem}; {remedy}"), LOG_INTERVAL);
     }
