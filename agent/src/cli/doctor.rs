@@ -27,9 +27,12 @@ use crate::http::types::{CheckStatus, DoctorDocument, RunRequest};
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct DoctorArgs {
-    /// Also show the checks that passed or could not be completed
+    /// Also show the checks that passed
     #[arg(short, long)]
     verbose: bool,
+    /// Also exit 1 if a check warns or could not be completed
+    #[arg(long)]
+    strict: bool,
     #[command(flatten)]
     client: ClientArgs,
     /// Request timeout
@@ -45,7 +48,8 @@ pub(super) struct DoctorArgs {
 
 pub(super) fn run(args: &DoctorArgs) -> Result<ExitCode, Failure> {
     let response = Client::new(&args.client, args.timeout)?.post("/v1/doctor", &RunRequest {})?;
-    let ok = response.read::<DoctorDocument>()?.ok;
+    let DoctorDocument { ok, checks, .. } = response.read()?;
+    let ok = ok && (!args.strict || checks.iter().all(|check| check.status == CheckStatus::Ok));
     response.print(args.client.output, |document| render(document, args.verbose))?;
     Ok(if ok { ExitCode::SUCCESS } else { exit::code(NEGATIVE) })
 }

@@ -1,4 +1,4 @@
-//! `weft sink`: lists, retries and skips the keys that a sink has set aside.
+//! `weft sink`: lists, retries and skips the keys that a sink has set aside, and dismisses its gaps.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -15,7 +15,7 @@ fn examples(lines: &str) -> String {
     format!("Examples:\n  {lines}\n\n{EXIT_CODES_HELP}")
 }
 
-/// List, retry or skip the keys that a sink cannot deliver.
+/// Manage the changes that a sink could not deliver.
 ///
 /// A key that fails while the target accepts others is set aside, and retried about once a minute.
 /// Use any agent that has the sink in its configuration.
@@ -34,6 +34,9 @@ enum Action {
     /// Start another attempt for everything that is set aside.
     #[command(after_long_help = examples("weft sink retry cdn"))]
     Retry(Target),
+    /// End the reports of gaps and refused keys, after you have cleared the target.
+    #[command(after_long_help = examples("weft sink dismiss cdn"))]
+    Dismiss(Target),
     /// Give up keys or prefixes, whose entries may then stay in the target.
     ///
     /// A later invalidation of such a key is delivered as usual. Exits 1 if a key was not waiting.
@@ -62,7 +65,10 @@ struct Target {
 }
 
 pub(super) fn run(args: &SinkArgs) -> Result<ExitCode, Failure> {
-    let (Action::List(target) | Action::Retry(target) | Action::Skip { target, .. }) = &args.action;
+    let (Action::List(target)
+    | Action::Retry(target)
+    | Action::Dismiss(target)
+    | Action::Skip { target, .. }) = &args.action;
     let client = Client::new(&target.client, target.timeout.timeout)?;
     let (sink, format) = (target.sink.clone(), target.client.output);
     match &args.action {
@@ -75,6 +81,11 @@ pub(super) fn run(args: &SinkArgs) -> Result<ExitCode, Failure> {
             response.print(format, |body: &SinkResponse| {
                 format!("retrying {}; `weft sink list` shows what still fails\n", body.count)
             })?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Action::Dismiss(_) => {
+            let response = client.post("/v1/sinks/dismiss", &SinkRequest { sink })?;
+            response.print(format, |body: &SinkResponse| format!("{} dismissed\n", body.count))?;
             Ok(ExitCode::SUCCESS)
         }
         Action::Skip { keys, all, .. } => {

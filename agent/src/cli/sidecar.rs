@@ -97,6 +97,7 @@ pub(super) fn status(server: &Server) -> RespStatus {
         misses: stats.misses,
         keys: stats.keys,
         used_bytes: stats.used_bytes,
+        max_bytes: stats.max_bytes.unwrap_or(0),
         expired: stats.expired,
         evicted: stats.evicted,
         tracked_keys: stats.tracked_keys,

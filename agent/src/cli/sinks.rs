@@ -75,6 +75,10 @@ impl RunningSink for SinkRunner {
         Self::retry(self);
     }
 
+    fn dismiss(&self) -> usize {
+        Self::dismiss(self)
+    }
+
     fn skip(&self, key: &[u8]) -> bool {
         Self::skip(self, key)
     }
@@ -104,6 +108,12 @@ fn status(runner: &SinkRunner) -> SinkStatus {
 }
 
 fn role(sink: &SinkStatus) -> RoleSummary {
-    let figures = [("delivered", sink.delivered), ("pending", sink.pending), ("gaps", sink.gaps)];
+    let figures = [
+        ("delivered", sink.delivered),
+        ("pending", sink.pending),
+        ("gaps", sink.gaps),
+        ("lag_ms", sink.lag_ms),
+        ("set_aside", sink.set_aside),
+    ];
     RoleSummary::new(&format!("sink {}", sink.name), sink.state(), &figures)
 }

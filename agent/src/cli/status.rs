@@ -130,7 +130,12 @@ fn write_status(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
         line("socket", buffers)?;
     }
     line("flushes", flushes(status))?;
-    for snapshot in &status.snapshots {
+    // Most of the 16 Redis databases are usually unused.
+    for snapshot in status
+        .snapshots
+        .iter()
+        .filter(|it| !it.empty || it.error.is_some() || status.resp.is_none())
+    {
         line("snapshot", snapshot_state(snapshot))?;
     }
     for warning in &status.warnings {

@@ -70,7 +70,7 @@ pub(super) fn run(args: &TraceArgs) -> Result<ExitCode, Failure> {
         ttl_ms: Some(FILTER_TTL_MS),
         ..TraceRequest::default()
     };
-    let (mut screen, start) = (Screen::default(), Instant::now());
+    let (mut screen, start, mut has_traced) = (Screen::default(), Instant::now(), false);
     loop {
         let (is_first, elapsed) = (request.after.is_none(), start.elapsed());
         let response = client.post("/v1/trace", &request)?;
@@ -91,7 +91,14 @@ pub(super) fn run(args: &TraceArgs) -> Result<ExitCode, Failure> {
             }
             Format::Json => String::new(),
         };
-        if output::print_as(format, &text)? == PipeState::Closed || is_last {
+        let is_closed = output::print_as(format, &text)? == PipeState::Closed;
+        has_traced |= document.lanes.iter().any(|lane| problem(lane).is_none());
+        let may_trace = !is_last && document.lanes.iter().any(|it| it.report == Report::Pending);
+        if !has_traced && !may_trace {
+            let problem = "no peer traces the key; stop other traces, or run `weft doctor`";
+            return Err(Failure::new(super::exit::AGENT, problem.to_owned()));
+        }
+        if is_closed || is_last {
             return Ok(ExitCode::SUCCESS);
         }
         request.after = Some(document.cursor);

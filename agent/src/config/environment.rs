@@ -41,6 +41,9 @@ pub(super) fn read(
                 Err(problem) => return Err(ConfigError::BadValue { origin, problem }),
             },
         };
+        if let Raw::List(items) = &raw {
+            layer.check_split(items, &origin);
+        }
         layer.set(setting, raw, origin);
     }
     Ok(layer)

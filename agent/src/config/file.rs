@@ -86,6 +86,9 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
                 excerpt(item)
             ));
         }
+        if let (DeValue::String(_), Raw::List(items)) = (value.get_ref(), &raw) {
+            layer.check_split(items, &origin);
+        }
         layer.set(setting, raw, origin);
     }
     Ok(layer)
@@ -123,13 +126,21 @@ fn to_raw(
         (Shape::Number | Shape::Fraction, DeValue::Integer(number)) => {
             Ok(Raw::Text(number.to_string()))
         }
+        (Shape::Text, DeValue::Integer(number)) if settings::takes_number(setting) => {
+            Ok(Raw::Text(number.to_string()))
+        }
+        (Shape::List, DeValue::Integer(number)) if settings::takes_number(setting) => {
+            Ok(Raw::List(vec![number.to_string()]))
+        }
         (Shape::Fraction, DeValue::Float(number)) => Ok(Raw::Text(number.to_string())),
         (Shape::Switch, DeValue::Boolean(on)) => Ok(Raw::Switch(*on)),
         (Shape::List, DeValue::String(text)) => Ok(Raw::List(list::split(text))),
         (Shape::List, DeValue::Array(items)) => {
             let strings = items.iter().map(|item| match item.get_ref() {
                 DeValue::String(text) => Ok(text.to_string()),
-                DeValue::Integer(number) if setting == STRONG_DATABASES => Ok(number.to_string()),
+                DeValue::Integer(number) if settings::takes_number(setting) => {
+                    Ok(number.to_string())
+                }
                 other => Err(wrong_type("an array of strings only", other)),
             });
             Ok(Raw::List(strings.collect::<Result<_, _>>()?))

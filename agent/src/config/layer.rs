@@ -51,7 +51,10 @@ impl Layer {
         for value in values {
             match list::split_all(&[value]) {
                 Ok(items) if is_one_item(&items) => all.push(value.clone()),
-                Ok(items) => all.extend(items),
+                Ok(items) => {
+                    self.check_split(&items, &origin);
+                    all.extend(items);
+                }
                 Err(error) => {
                     return Err(ConfigError::BadValue { origin, problem: error.to_string() });
                 }
@@ -61,6 +64,12 @@ impl Layer {
             self.set(setting, Raw::List(all), origin);
         }
         Ok(())
+    }
+
+    /// Warns if a comma has split what was probably meant as one item.
+    pub(super) fn check_split(&mut self, items: &[String], origin: &SettingSource) {
+        let warning = super::replicated::comma_warning(items);
+        self.warnings.extend(warning.map(|text| format!("{origin}: {text}")));
     }
 
     /// If both lists are set, gives each the items of both.

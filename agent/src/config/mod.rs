@@ -116,7 +116,10 @@ fn load(
 
 /// Merges `layers`, highest precedence first, and validates the result.
 fn resolve(layers: &[&Layer]) -> Result<AgentConfig, ConfigError> {
-    let mut config = AgentConfig::resolve(&Resolver::new(layers))?;
+    let resolver = Resolver::new(layers);
+    let mut config = AgentConfig::resolve(&resolver)?;
+    config.resp.raise_default_limit(&mut config.replicated_limit);
+    config.warnings.extend(settings::durations().filter_map(|it| resolver.unit_warning(it)));
     let warnings = validate::validate(&config)?;
     config.warnings.extend(warnings);
     Ok(config)

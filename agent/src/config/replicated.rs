@@ -80,6 +80,21 @@ pub(super) fn validate(
     }))
 }
 
+/// Warns of `orders region=eu,uk`. `items` are the parts of one comma-separated value.
+pub(super) fn comma_warning(items: &[String]) -> Option<String> {
+    items.windows(2).find_map(|pair| {
+        let (_, last) = pair[0].rsplit_once(char::is_whitespace)?;
+        let next = pair[1].split_whitespace().next()?.escape_debug();
+        (last.starts_with("region=") && !pair[1].contains("region=")).then(|| {
+            format!(
+                "{next} is read as a namespace; for a region, write '{} region={next}', and \
+                 otherwise list it first",
+                pair[0].escape_debug()
+            )
+        })
+    })
+}
+
 /// Checks that each namespace with regions names this peer's `region`, which is `None` unless it
 /// has a separate mesh.
 pub(super) fn check_regions(

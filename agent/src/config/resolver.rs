@@ -39,6 +39,16 @@ impl<'a> Resolver<'a> {
         self.layers.iter().find_map(|layer| layer.get(setting))
     }
 
+    /// Warns of a duration without a unit that was probably meant as milliseconds.
+    pub(super) fn unit_warning(&self, setting: Setting) -> Option<String> {
+        let Sourced { value: Raw::Text(text), origin } = self.find(setting)? else { return None };
+        let number = weft::text::trim(text).parse().ok().filter(|&number| number >= 100)?;
+        let meaning = weft::text::duration::format(std::time::Duration::from_secs(number));
+        Some(format!(
+            "{origin}: {number} has no unit, so it means {meaning}; write {number}ms or {number}s"
+        ))
+    }
+
     /// Returns whether any layer sets `setting`.
     pub(super) fn is_set(&self, setting: Setting) -> bool {
         self.find(setting).is_some()

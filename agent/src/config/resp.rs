@@ -120,6 +120,17 @@ settings! {
 }
 
 impl RespConfig {
+    /// Lets a replicated namespace hold `resp-maxmemory`, unless its limit was set.
+    pub(super) fn raise_default_limit(&self, limit: &mut Sourced<u64>) {
+        if let Sourced { value: Some(max), origin } = self.max_memory.clone()
+            && max > limit.value
+            && limit.origin == SettingSource::Default
+            && !self.listen.value.is_empty()
+        {
+            *limit = Sourced { value: max, origin };
+        }
+    }
+
     /// Rejects invalid combinations. Returns a warning if a setting has no effect.
     pub(super) fn validate(&self, replicated_limit: u64) -> Result<Option<String>, ConfigError> {
         if self.listen.value.is_empty() {

@@ -86,9 +86,9 @@ settings! {
     broker: Option<SecretUrl> = url(broker::parse) => print::url(broker);
     /// UDP address to listen on [default: 127.0.0.1:7946]
     ///
-    /// :PORT listens on all IPv4 addresses, and localhost:PORT on 127.0.0.1.
+    /// :PORT listens on all IPv4 addresses, a port alone on 127.0.0.1, and an IP alone on port 7946.
     BIND = flag("bind", Text, "IP:PORT"),
-    bind: SocketAddr = text_or(BIND_DEFAULT, value::address) => {
+    bind: SocketAddr = text_or(BIND_DEFAULT, value::bind) => {
         let bind = bind.map(|addr| broker.value.is_none().then_some(addr));
         print::optional(&bind, "none, because of the broker")
     };
@@ -96,9 +96,11 @@ settings! {
     ///
     /// Set it behind NAT or port mapping. It turns off automatic address correction.
     ADVERTISE = flag("advertise", Text, "IP:PORT"),
-    advertise: Option<SocketAddr> = optional(value::reachable)
-        => print::optional(advertise, "from the bind address");
-    /// Peer to join: HOST:PORT, IP:PORT or file:PATH; repeatable
+    advertise: Option<SocketAddr> = optional(|text| {
+        let bind = resolver.text_or(BIND, BIND_DEFAULT, value::bind);
+        value::reachable(text, bind.map_or(DEFAULT_PORT, |bind| bind.value.port()))
+    }) => print::optional(advertise, "from the bind address");
+    /// Peer to join: HOST[:PORT], IP[:PORT] or file:PATH; repeatable
     ///
     /// Hostnames are resolved periodically, so a seed may start later. A seed file has one seed per
     /// line and is also reread periodically.
@@ -169,8 +171,8 @@ settings! {
     /// Directory for snapshots of replicated values [default: none]
     ///
     /// Snapshots let values survive a restart of all replicas. They are written once a minute and
-    /// at shutdown, and restored at startup. Sinks keep their backlogs there too. Use one directory
-    /// per agent.
+    /// at shutdown, and restored at startup. Sinks and gateways keep their state there too. Use one
+    /// directory per agent.
     REPLICATED_DIR = flag("replicated-dir", Text, "DIR"),
     replicated_dir: Option<PathBuf> = renamed(HELD_DIR, |name| {
         let kind = PathKind::SnapshotDirectory;
@@ -179,7 +181,7 @@ settings! {
     /// Size limit of each replicated namespace [default: 256MiB]
     ///
     /// For example 512MiB, 512MB or 1.5GiB. Use the same limit on all replicas. At the limit,
-    /// writes fail and nothing is evicted.
+    /// writes fail and nothing is evicted. The default rises to a higher --resp-maxmemory.
     REPLICATED_LIMIT = flag("replicated-limit", Text, "SIZE"),
     /// In bytes.
     replicated_limit: u64 = renamed(HELD_LIMIT, |name| resolver.text(name, "256MiB", value::size))
@@ -207,7 +209,7 @@ settings! {
     /// TCP address to accept other regions' gateways on [default: none]
     GATEWAY = flag("gateway", Text, "IP:PORT"),
     gateway: Option<SocketAddr> = optional(|text| {
-        value::address(value::without_scheme(text, "tcp"))
+        value::address(value::without_scheme(text, "tcp"), None)
     }) => print::optional(gateway, "none");
     /// Broker through which to reach other regions' gateways [default: off]
     ///
@@ -320,7 +322,8 @@ const GATEWAY_PERIOD_DEFAULT: Duration = Duration::from_secs(300);
 const BIND_DEFAULT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), DEFAULT_PORT);
 /// Default address of the admin API.
-const HTTP_DEFAULT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7980);
+const HTTP_DEFAULT: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), value::HTTP_PORT);
 
 /// The setting flags as unparsed text, so that all sources are validated in the same way.
 #[derive(Debug, Args)]
@@ -464,6 +467,9 @@ impl AgentConfig {
                 gateway = gateway.dial(region, addr);
             }
         }
+        if let Some(directory) = &self.replicated_dir.value {
+            gateway = gateway.directory(directory);
+        }
         if let Some(addr) = self.gateway.value {
             gateway = gateway.listen(addr);
         }
@@ -526,6 +532,17 @@ fn declarations() -> impl Iterator<Item = Declaration> {
 /// Returns every setting, in the order of `weft config print`.
 pub(super) fn all() -> impl Iterator<Item = Setting> {
     declarations().map(|declaration| declaration.setting)
+}
+
+/// Returns whether a value can be a bare number: a port, bytes, seconds or a database.
+pub(super) fn takes_number(setting: Setting) -> bool {
+    let key = setting.renamed_to.unwrap_or(setting.key);
+    let names = ["IP:PORT", "ADDR", "SIZE", "DURATION", "N,..."];
+    declarations().any(|it| it.setting.key == key && names.contains(&it.value_name))
+}
+
+pub(super) fn durations() -> impl Iterator<Item = Setting> {
+    declarations().filter(|it| it.value_name == "DURATION").map(|it| it.setting)
 }
 
 /// Returns every setting, followed by the earlier names.

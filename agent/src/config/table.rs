@@ -74,7 +74,7 @@ pub(super) struct Declaration {
     pub(super) heading: &'static str,
     /// The lines of a doc comment.
     help: &'static [&'static str],
-    value_name: &'static str,
+    pub(super) value_name: &'static str,
     is_advanced: bool,
     is_one_item: fn(&[String]) -> bool,
 }

@@ -434,3 +434,37 @@ fn sizes_have_a_unit_and_a_range() {
         assert!(message.starts_with("f:1: ") && message.contains("1024GiB"), "{message}");
     }
 }
+
+#[test]
+fn forms_of_other_servers_are_accepted_or_explained() {
+    for (text, expected) in [
+        ("resp = 6380", r#"resp = ["127.0.0.1:6380"]"#),
+        ("resp = '127.0.0.1, ::1'", r#"resp = ["127.0.0.1:6379", "[::1]:6379"]"#),
+        ("http = '7981'", r#"http = "127.0.0.1:7981""#),
+        ("http = 'http://localhost'", r#"http = "127.0.0.1:7980""#),
+        ("bind = '127.0.0.2'", r#"bind = "127.0.0.2:7946""#),
+        ("bind = '*:1'", "0.0.0.0:1 is not a loopback address"),
+        ("bind = 7000\nadvertise = '192.0.2.1'", r#"advertise = "192.0.2.1:7000""#),
+        ("advertise = 7000", "as in IP:7000"),
+        ("bind = '::1:7946'", "[::1]:7946"),
+        (
+            "seed = 'a,192.0.2.1,[::1],7947'",
+            r#"["a:7946", "192.0.2.1:7946", "[::1]:7946", "127.0.0.1:7947"]"#,
+        ),
+        ("seed = 'a:1 b:2'", "separated by commas"),
+        ("resp = 1\nresp-maxmemory = 104857600", r#"resp-maxmemory = "100MiB""#),
+        ("resp = 1\nresp-maxmemory = 512", "such as 512MiB"),
+        ("resp = 1\nresp-maxmemory = '1gb'", r#"replicated-limit = "1000MB""#),
+        ("resp = 1\nresp-maxmemory = '1gb'\nheld-limit = '5MB'", "set --replicated-limit 1000MB"),
+        ("resp = 1\nresp-script-timeout = 5000", "means 1h23m20s; write 5000ms or 5000s"),
+        (
+            "region = 'eu'\nseparate-regions = true\nreplicated = 'orders region=eu,uk'",
+            "write 'orders region=eu region=uk'",
+        ),
+    ] {
+        let config = file::parse("weft.toml", text).and_then(|layer| resolve(&[&layer]));
+        let shown = config
+            .map_or_else(|error| error.to_string(), |it| print(&it, false) + &it.warnings.concat());
+        assert!(shown.contains(expected), "{text}: {shown}");
+    }
+}

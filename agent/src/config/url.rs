@@ -54,6 +54,7 @@ impl fmt::Display for SecretUrl {
         // The path of an HTTP URL can have one too.
         let is_ambiguous = is_ambiguous || self.is_http() && rest.contains('@');
         let rest = if is_ambiguous { "..." } else { rest.rsplit('@').next().unwrap_or_default() };
+        let rest = rest.replace(&format!("{scheme}://"), "");
         let hosts = rest.split(['/', '?', '#']).next().unwrap_or_default();
         write!(f, "{scheme}://{}", hosts.escape_debug())
     }

@@ -30,8 +30,9 @@ pub(super) fn validate(config: &AgentConfig) -> Result<Vec<String>, ConfigError>
 
 /// Detects an address without its region, as in `us=a:7990,b:7990`. It is a valid region name.
 fn link_warning(config: &AgentConfig) -> Option<String> {
-    let is_address =
-        |link: &&String| matches!(link.parse(), Ok(SeedSpec::Addr(_) | SeedSpec::Host { .. }));
+    let is_address = |link: &&String| {
+        link.contains(':') && matches!(link.parse(), Ok(SeedSpec::Addr(_) | SeedSpec::Host { .. }))
+    };
     let link = config.links.value.iter().find(is_address)?;
     let origin = &config.links.origin;
     Some(format!("{origin}: {link} is read as a region name; to dial it, use REGION={link}"))

@@ -8,6 +8,7 @@ use weft::text::{excerpt, list, trim};
 use weft::{FailureDetector, HorizonPolicy, Scope};
 use weft_proto::id::{ClusterName, Label, Namespace, PeerName};
 
+pub(super) const HTTP_PORT: u16 = 7980;
 const MIB: u64 = 1 << 20;
 /// 1 MB to 1 TiB.
 const SIZE_RANGE: std::ops::RangeInclusive<u64> = 1_000_000..=1 << 40;
@@ -44,14 +45,9 @@ impl fmt::Display for HttpListen {
     }
 }
 
-/// Parses `IP:PORT`, `localhost:PORT`, or `:PORT` for all IPv4 addresses.
-pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
-    let numeric = match trim(text).split_once(':') {
-        Some(("", port)) => format!("0.0.0.0:{port}"),
-        Some((host, port)) if host.eq_ignore_ascii_case("localhost") => format!("127.0.0.1:{port}"),
-        _ => trim(text).to_owned(),
-    };
-    numeric.parse().map_err(|_| {
+/// Parses an address in any form of [`weft::text::address::parse`].
+pub(super) fn address(text: &str, default_port: Option<u16>) -> Result<SocketAddr, String> {
+    weft::text::address::parse(text, default_port).ok_or_else(|| {
         let text = excerpt(text);
         format!("{text} is not an address: use IP:PORT, such as 127.0.0.1:7946 or [::1]:7946")
     })
@@ -65,9 +61,16 @@ pub(super) fn without_scheme<'a>(text: &'a str, scheme: &str) -> &'a str {
     }
 }
 
-/// Parses an address that other peers can send to.
-pub(super) fn reachable(text: &str) -> Result<SocketAddr, String> {
-    let addr = address(text)?;
+pub(super) fn bind(text: &str) -> Result<SocketAddr, String> {
+    address(without_scheme(text, "udp"), Some(weft::DEFAULT_PORT))
+}
+
+/// Parses an address that other peers can send to. An IP address alone has the port `bound`.
+pub(super) fn reachable(text: &str, bound: u16) -> Result<SocketAddr, String> {
+    if let Ok(port) = trim(text).parse::<u16>() {
+        return Err(format!("{port} names no host: use this host's own IP, as in IP:{port}"));
+    }
+    let addr = address(without_scheme(text, "udp"), Some(bound))?;
     if addr.ip().is_unspecified() || addr.ip().is_multicast() || addr.port() == 0 {
         return Err(format!("other peers cannot send to {addr}: use this host's own IP and port"));
     }
@@ -76,7 +79,7 @@ pub(super) fn reachable(text: &str) -> Result<SocketAddr, String> {
 
 /// Parses a multicast group and port.
 fn group(text: &str) -> Result<SocketAddr, String> {
-    let addr = address(text)?;
+    let addr = address(text, None)?;
     if !addr.ip().is_multicast() || addr.port() == 0 {
         return Err(format!(
             "{addr} is not a multicast group and port: for IPv4, use a group in 239.0.0.0/8"
@@ -96,10 +99,10 @@ pub(super) fn switch(text: &str) -> Result<bool, String> {
 
 /// Parses a size in bytes. `Mi` and `MiB` are powers of 1,024; `M` and `MB` are powers of 1,000.
 ///
-/// The unit is required, because a plain `512` is as likely to mean megabytes as bytes.
+/// A plain number is bytes. One such as `512`, which may mean megabytes, is out of range.
 pub(super) fn size(text: &str) -> Result<u64, String> {
     let bytes = || {
-        let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
+        let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
         let unit = trim(unit).to_ascii_lowercase();
         let prefix = unit.strip_suffix('b').unwrap_or(&unit);
         let power = |prefixes: [&str; 5], base: f64| {
@@ -249,7 +252,7 @@ pub(super) fn http(text: &str) -> Result<HttpListen, String> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(HttpListen::Off);
     }
-    address(without_scheme(text, "http")).map(HttpListen::At)
+    address(without_scheme(text, "http"), Some(HTTP_PORT)).map(HttpListen::At)
 }
 
 pub(super) fn origin(text: &str) -> Result<String, String> {
@@ -258,6 +261,10 @@ pub(super) fn origin(text: &str) -> Result<String, String> {
 
 /// Parses a list of `LEVEL` or `TARGET=LEVEL`, where `warning` is an alias of `warn`.
 pub(crate) fn log_filter(text: &str) -> Result<String, String> {
+    const BYTES_MAX: usize = 16 << 10;
+    if text.len() > BYTES_MAX {
+        return Err(format!("a log filter has at most {BYTES_MAX} bytes; name fewer targets"));
+    }
     let directive = |item: &String| {
         let (target, level) = item.split_at(item.rfind('=').map_or(0, |at| at + 1));
         let level = if trim(level).eq_ignore_ascii_case("warning") { "warn" } else { trim(level) };
@@ -278,7 +285,7 @@ pub(super) fn is_one_scope(parts: &[String]) -> bool {
 }
 
 /// Detects an unescaped comma in a seed file's path, which earlier releases accepted in flags.
-/// The parts cannot be a list of seeds, because every seed contains `:`.
+/// A seed that follows a file in one flag therefore needs its port.
 pub(super) fn is_one_seed(parts: &[String]) -> bool {
     parts.len() > 1 && parts[0].starts_with("file:") && parts.iter().any(|part| !part.contains(':'))
 }

@@ -23,6 +23,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
         let (head, body) = request.into_parts();
         let text = weft::text::decode(&read(body).await?)
             .map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))?;
+        super::json_lists::check(&text).map_err(ApiError::bad_request)?;
         let Json(value) = Json::from_request(Request::from_parts(head, text.into()), state).await?;
         Ok(Self(value))
     }

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use axum::Json;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 
 use super::limits::MESSAGE_BYTES_MAX;
 use super::types::ErrorBody;
@@ -16,11 +16,21 @@ pub(super) struct ApiError {
     status: StatusCode,
     message: String,
     published: Option<usize>,
+    is_refusal: bool,
 }
+
+/// The message of a response that refuses a valid request, from which the router derives findings.
+#[derive(Clone, Debug)]
+pub(super) struct Refusal(pub(super) String);
 
 impl ApiError {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), published: None }
+        Self {
+            status,
+            message: message.into(),
+            published: None,
+            is_refusal: status.is_server_error(),
+        }
     }
 
     /// Returns a 400 error, for an invalid request that had no effect.
@@ -41,6 +51,16 @@ impl ApiError {
     pub(super) fn after_publishing(mut self, published: usize) -> Self {
         self.published = Some(published);
         self
+    }
+
+    /// Keeps an error out of the findings, because untrusted input can cause it.
+    pub(super) const fn unreported(mut self) -> Self {
+        self.is_refusal = false;
+        self
+    }
+
+    pub(super) fn refusal(&self) -> Option<Extension<Refusal>> {
+        self.is_refusal.then(|| Extension(Refusal(abridge(&self.message).into_owned())))
     }
 
     pub(super) fn into_parts(self) -> (StatusCode, ErrorBody) {
@@ -64,8 +84,9 @@ impl From<JsonRejection> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
+        let refusal = self.refusal();
         let (status, body) = self.into_parts();
-        (status, Json(body)).into_response()
+        (status, refusal, Json(body)).into_response()
     }
 }
 

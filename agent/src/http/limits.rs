@@ -98,6 +98,15 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 2 * 1024;
 /// Maximum number of keys in one request. The command-line client splits longer lists.
 pub(crate) const INVALIDATE_KEYS_MAX: usize = 10_000;
 
+/// Maximum length of any list or object in a request body. Routes have lower limits of their own.
+pub(super) const LIST_ITEMS_MAX: usize = 65_536;
+const _: () = assert!(LIST_ITEMS_MAX > INVALIDATE_KEYS_MAX);
+
+/// Maximum length of a list of objects. Only strong transactions have such lists.
+pub(super) const LIST_OBJECTS_MAX: usize = 128;
+#[cfg(feature = "strong")]
+const _: () = assert!(LIST_OBJECTS_MAX == weft::strong::limits::TXN_OPS_MAX);
+
 /// Timeout for receiving the request head, which is also the idle timeout of a connection.
 pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 

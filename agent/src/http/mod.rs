@@ -13,12 +13,14 @@ mod body;
 mod browser_events;
 mod causal;
 mod commits;
+mod confirmation;
 mod doctor;
 mod error;
 mod fleet;
 #[cfg(feature = "cli")]
 mod fuzz;
 mod guard;
+mod json_lists;
 mod limits;
 mod listen;
 mod local_socket;

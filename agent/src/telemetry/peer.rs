@@ -1,13 +1,16 @@
 //! Metrics of a peer's health, its view of the members and its links to other regions.
 
+use std::collections::BTreeMap;
+
 use weft::inspect::{LinkSummary, Summary};
-use weft::{Family, Health, Member, MemberState};
+use weft::{Family, Finding, Health, Member, MemberState};
 
 use super::gauge;
 
 /// Returns the families. Those of links exist only on a gateway.
 pub(crate) fn families(summary: &Summary, members: &[Member]) -> Vec<Family> {
     let mut families = vec![health(Health::of(&summary.findings)), members_by_state(members)];
+    families.push(findings(&summary.findings));
     families.extend(links(&summary.links));
     families
 }
@@ -19,6 +22,17 @@ fn health(health: Health) -> Family {
         _ => 2.0,
     };
     gauge("weft_health", "This peer's health: 0 if healthy, 1 if degraded, 2 if unhealthy.", level)
+}
+
+fn findings(findings: &[Finding]) -> Family {
+    let mut counts = BTreeMap::new();
+    for Finding { code, severity, .. } in findings {
+        let labels =
+            vec![("code", code.clone()), ("level", format!("{severity:?}").to_lowercase())];
+        *counts.entry(labels).or_default() += 1.0;
+    }
+    let help = "This peer's current findings, by code and severity.";
+    Family { samples: counts.into_iter().collect(), ..gauge("weft_findings", help, 0.0) }
 }
 
 fn members_by_state(members: &[Member]) -> Family {
@@ -68,7 +82,7 @@ fn links(links: &[LinkSummary]) -> impl Iterator<Item = Family> {
 
 #[cfg(test)]
 mod tests {
-    use weft::{Finding, Severity};
+    use weft::Severity;
 
     use super::*;
     use crate::telemetry::prometheus::render;

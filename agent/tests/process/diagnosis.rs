@@ -26,7 +26,10 @@ impl Diagnosis {
         let mut diagnosis = Self(Value::Null);
         wait_until(&format!("doctor reports {check}"), TIMEOUT, || {
             diagnosis = Self::of(agent);
-            diagnosis.faults().contains(&check)
+            // The first refused packet is only a warning.
+            let is_early =
+                ["key", "cluster"].contains(&check) && diagnosis.check(check)["status"] != "failed";
+            diagnosis.faults().contains(&check) && !is_early
         });
         diagnosis
     }

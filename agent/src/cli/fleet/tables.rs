@@ -140,7 +140,8 @@ pub(in crate::cli) fn regions(document: &FleetDocument) -> Grid {
     Grid::new(columns, document.regions.iter().map(row))
 }
 
-/// Lists the members of the Raft group, the Redis servers and the candidates of sinks.
+/// Lists the members of the Raft group, the Redis servers, the connections to brokers and the
+/// candidates of sinks.
 pub(in crate::cli) fn services(document: &FleetDocument) -> Grid {
     let columns = [
         Column::text("SERVICE", 0),
@@ -154,15 +155,32 @@ pub(in crate::cli) fn services(document: &FleetDocument) -> Grid {
     }
     roles.sort_by_key(|&(_, role)| &role.service);
     let row = |(peer, role): (&PeerRow, &RoleSummary)| {
-        let figure = |(name, value)| format!("{name} {value}");
-        let figures: Vec<String> = role.figures.iter().map(figure).collect();
         let (status, figures) = match current_figures(peer) {
-            Some(_) => (Cell::status(&role.role, tone_of(&role.role)), figures.join(", ")),
+            Some(_) => (Cell::status(&role.role, tone_of(&role.role)), describe(role)),
             None => (Cell::status(peer.report.label(), Tone::Warning), String::new()),
         };
         ([Cell::text(&role.service), Cell::text(&peer.name), status, Cell::text(&figures)], vec![])
     };
     Grid::new(columns, roles.into_iter().map(row))
+}
+
+/// Lists the figures of a role with their units. Memory and hit ratio lead, so that they always fit.
+fn describe(role: &RoleSummary) -> String {
+    let mut figures = role.figures.clone();
+    let [used, max, hits, misses] =
+        ["used_bytes", "max_bytes", "hits", "misses"].map(|name| figures.remove(name));
+    let memory = used.map(|used| match max.filter(|&max| max > 0) {
+        Some(max) => format!("{} of {}", bytes(used as f64), bytes(max as f64)),
+        None => bytes(used as f64),
+    });
+    let hits = hits.zip(misses).and_then(|(hits, misses)| ratio(hits, hits.saturating_add(misses)));
+    let hits = hits.map(|share| format!("hits {}", percent(share)));
+    let others = figures.into_iter().map(|(name, value)| match name.rsplit_once('_') {
+        Some((name, "ms")) => format!("{name} {}", millis(value as f64)),
+        Some((name, "us")) => format!("{name} {}", micros(value as f64)),
+        _ => format!("{name} {value}"),
+    });
+    Vec::from_iter(memory.into_iter().chain(hits).chain(others)).join(", ").replace('_', " ")
 }
 
 /// Names the leader of each service that runs, as in `Raft leader a, Redis leader unknown`.
@@ -236,8 +254,8 @@ pub(in crate::cli) fn events(document: &FleetDocument) -> Grid {
 fn tone_of(word: &str) -> Tone {
     match word {
         "alive" | "joined" | "connected" | "leader" | "active" => Tone::Good,
-        "suspect" | "paused" | "flush" => Tone::Warning,
-        "down" | "disconnected" | "failing" => Tone::Bad,
+        "suspect" | "paused" | "flush" | "candidate" | "forming" => Tone::Warning,
+        "down" | "disconnected" | "failing" | "stopped" => Tone::Bad,
         "left" => Tone::Muted,
         _ => Tone::Plain,
     }

@@ -100,7 +100,11 @@ fn render(status: &GroupStatus) -> String {
             voter.name.clone(),
             voter.role.clone(),
             if voter.voter { "yes" } else { "no" }.to_owned(),
-            voter.applied.map(|index| index.to_string()).unwrap_or_default(),
+            voter
+                .applied
+                .filter(|&index| index > 0)
+                .map(|index| index.to_string())
+                .unwrap_or_default(),
             voter.id.clone().unwrap_or_default(),
         ]);
     }

@@ -107,7 +107,7 @@ impl<F: Fn(Subject<'_>) -> bool + Send + 'static> Events<F> {
         let filter = WatchFilter::namespace(&stream.namespace).prefix("");
         let watch = mesh.watch(cursor.into_iter().fold(filter, WatchFilter::after)).await;
         watch.cursor()?;
-        let (token, now) = (mesh.token().await.ok()?, Instant::now());
+        let (token, now) = (mesh.token().await.ok()?.exhaustive(), Instant::now());
         Some(Self {
             stream,
             watch,
@@ -182,7 +182,7 @@ impl<F: Fn(Subject<'_>) -> bool + Send + 'static> ChunkSource for Events<F> {
                 // The records behind a reset may be unknown. If the request fails, the old token is
                 // still the best available.
                 if let Ok(token) = self.stream.mesh.token().await {
-                    self.token = token;
+                    self.token = token.exhaustive();
                 }
                 chunk += &self.encode("reset", None);
             } else if !(changes.keys.is_empty() && changes.tags.is_empty()) {

@@ -12,7 +12,7 @@ pub(super) fn replace_udp_advice(finding: &mut Finding) {
             "check that the broker lets every peer publish and subscribe to all channels of the \
              mesh, and that its servers form one cluster"
         }
-        "canary_lost" | "path_mtu" => {
+        "canary_lost" | "packet_loss" | "path_mtu" => {
             "check the load of the broker and of the peers, and `weft_broker_dropped_total`"
         }
         _ => return,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use weft::Finding;
 use weft::Severity::{self, Critical, Info, Warning};
-use weft::inspect::InspectError;
+use weft::inspect::{InspectError, Links};
 
 use super::evidence::{Evidence, Groups, Peer, duration, list};
 use super::{broker, clocks, network};
@@ -93,8 +93,13 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Check> {
 ///
 /// A peer rates a finding by its own health, which a misconfigured neighbour does not affect.
 /// Returns `None` if the run has better evidence of the same condition.
-fn classify(evidence: &Evidence, finding: &Finding) -> Option<(&'static str, Severity)> {
+fn classify(
+    evidence: &Evidence,
+    report: &Links,
+    finding: &Finding,
+) -> Option<(&'static str, Severity)> {
     let subject = finding.peer.as_ref().and_then(|name| evidence.peers.get(name));
+    let of_packets = if report.ceased.contains(&finding.code) { Warning } else { Critical };
     Some(match finding.code.as_str() {
         "member_suspect" | "socket_buffer" => return None,
         "member_down" if subject.is_some() => return None,
@@ -104,16 +109,18 @@ fn classify(evidence: &Evidence, finding: &Finding) -> Option<(&'static str, Sev
         "advertised_unreachable" | "path_mtu" if evidence.broker.is_some() => ("broker", Warning),
         "alone" => ("joined", Info),
         "isolated" => ("joined", Critical),
-        "key_mismatch" => ("key", Critical),
-        "cluster_mismatch" => ("cluster", Critical),
+        "key_mismatch" => ("key", of_packets),
+        "cluster_mismatch" => ("cluster", of_packets),
         "advertised_unreachable" => ("advertised_address", Critical),
         "duplicate_name" => ("duplicate_name", Critical),
         "clock_skew" => ("clock_skew", Critical),
         // Records still fit through a path that the peer rates lower.
         "path_mtu" => ("path_mtu", if finding.severity == Info { Warning } else { Critical }),
         "multicast" => ("multicast", Warning),
-        "protocol_mismatch" => ("version_skew", Critical),
-        "snapshot_failing" => ("snapshots", Critical),
+        "protocol_mismatch" => ("version_skew", of_packets),
+        "snapshot_failing" | "snapshot_unreadable" => ("snapshots", Critical),
+        "not_ready" => ("joined", finding.severity),
+        "packet_loss" => ("canary", Warning),
         _ => ("other", finding.severity),
     })
 }
@@ -123,7 +130,7 @@ fn reported(evidence: &Evidence) -> Vec<(&'static str, Finding)> {
     let mut reporters = Groups::new();
     for (reporter, report) in evidence.reports() {
         for finding in &report.findings {
-            if let Some((check, severity)) = classify(evidence, finding) {
+            if let Some((check, severity)) = classify(evidence, report, finding) {
                 reporters.entry((check, severity, finding)).or_default().insert(reporter);
             }
         }

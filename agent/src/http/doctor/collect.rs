@@ -74,9 +74,13 @@ impl Collector {
     }
 
     /// Returns `None` if the serving peer itself does not answer.
-    pub(super) async fn evidence(&self, not_joined: Option<String>) -> Option<Evidence> {
+    pub(super) async fn evidence(
+        &self,
+        not_joined: Option<String>,
+        run: usize,
+    ) -> Option<Evidence> {
         let mut members = self.members().await?;
-        let mut canaries = self.canaries(self.origins(&members)).await;
+        let mut canaries = self.canaries(self.origins(&members, run)).await;
         let repeated_at = self.repeat_lost_canaries(&members, &mut canaries).await;
         // A member that left during the run is not a fault.
         if let Some(current) = self.members().await {
@@ -140,10 +144,15 @@ impl Collector {
     }
 
     /// Returns the peers that publish a canary: the serving peer, and an even sample of the others.
-    pub(super) fn origins<'a>(&'a self, members: &'a Members) -> BTreeSet<&'a str> {
+    /// Consecutive runs take every peer in turn.
+    pub(super) fn origins<'a>(&'a self, members: &'a Members, run: usize) -> BTreeSet<&'a str> {
         let live = members.iter().filter(|(_, member)| member.is_live);
         let step = live.clone().count().div_ceil(origins_max(members)).max(1);
-        live.step_by(step).map(|(name, _)| name.as_str()).chain([&*self.serving]).collect()
+        live.skip(run % step)
+            .step_by(step)
+            .map(|(name, _)| name.as_str())
+            .chain([&*self.serving])
+            .collect()
     }
 
     pub(super) async fn canaries(&self, origins: BTreeSet<&str>) -> Canaries {
@@ -265,4 +274,18 @@ fn signed(value: u128) -> i64 {
 
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn consecutive_samples_cover_every_peer() {
+        let collector = Collector::new(&Mesh::standalone("test").start().await.unwrap());
+        let member = |index| (format!("p{index}"), Member { addr: String::new(), is_live: true });
+        let members: Members = (0..80).map(member).collect();
+        let [first, second] = [7, 8].map(|run| collector.origins(&members, run));
+        assert_eq!((first.len(), first.union(&second).count()), (41, 81));
+    }
 }

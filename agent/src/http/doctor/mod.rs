@@ -14,6 +14,8 @@ mod shared_run;
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::Instant;
 use weft::Mesh;
@@ -30,6 +32,8 @@ use super::types::{
 #[derive(Default)]
 pub(crate) struct Doctor {
     examinations: SharedRuns<Option<DoctorDocument>>,
+    /// The number of examinations so far. Relaxed: it publishes no other data.
+    runs: Arc<AtomicUsize>,
     canaries: SharedRuns<Option<CanaryDocument>>,
     links: SharedRuns<LinksDocument>,
 }
@@ -37,12 +41,13 @@ pub(crate) struct Doctor {
 impl Doctor {
     /// Runs every check.
     pub(super) async fn examine(&self, mesh: &Mesh) -> Option<DoctorDocument> {
-        let mesh = mesh.clone();
+        let (mesh, runs) = (mesh.clone(), Arc::clone(&self.runs));
         let run = async move {
             let started_at = Instant::now();
             let joined = mesh.gates().into_iter().find(|gate| gate.name == "joined");
             let not_joined = joined.and_then(|gate| gate.reason);
-            let mut evidence = Collector::new(&mesh).evidence(not_joined).await?;
+            let mut evidence =
+                Collector::new(&mesh).evidence(not_joined, runs.fetch_add(1, Relaxed)).await?;
             evidence.broker = Broker::of(&mesh);
             evidence.commits = announced_commits(&mesh);
             let checks = checks::judge(&evidence);
@@ -64,7 +69,7 @@ impl Doctor {
         let run = async move {
             let collector = Collector::new(&mesh);
             let members = collector.members().await?;
-            let mut canaries = collector.canaries(collector.origins(&members)).await;
+            let mut canaries = collector.canaries(collector.origins(&members, 0)).await;
             let mut rows = Vec::new();
             for (origin, member) in &members {
                 let canary = canaries.remove(origin);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use weft::Finding;
-use weft::Severity::{Critical, Warning};
+use weft::Severity::{Critical, Info, Warning};
 use weft::inspect::{CANARY_TIMEOUT, InspectError};
 
 use super::evidence::{Evidence, Groups, has_ack, list};
@@ -122,7 +122,19 @@ pub(super) fn blocked(evidence: &Evidence) -> Vec<Finding> {
         let remedy = format!("allow UDP in both directions between {} and {others}", at(peer));
         Finding::new("link_blocked", Critical, message, remedy).about(peer)
     });
-    one_way.chain(both_ways).collect()
+    one_way.chain(both_ways).chain(unchecked_links(evidence)).collect()
+}
+
+/// Says that the run has left out the links between peers that published no canary.
+fn unchecked_links(evidence: &Evidence) -> Option<Finding> {
+    let count = evidence.peers.values().filter(|it| it.canary.is_none() && !it.is_silent()).count();
+    (count > 1).then(|| {
+        let message = format!(
+            "the links among {count} peers were not checked, because only a sample sent canaries"
+        );
+        let remedy = "repeat `weft doctor` on this agent, which takes the next sample each time";
+        Finding::new("links_unchecked", Info, message, remedy)
+    })
 }
 
 /// Returns each link on which the first peer got no reaction from the second.

@@ -115,3 +115,11 @@ fn lost_canary_on_an_open_link_is_not_a_block() {
     });
     assert_eq!(lost, only("canary", Failed, "c"));
 }
+
+#[test]
+fn sample_says_that_links_went_unchecked() {
+    let mut evidence = healthy();
+    evidence.peers.values_mut().skip(1).for_each(|peer| peer.canary = None);
+    let findings = judge(&evidence).into_iter().flat_map(|check| check.findings);
+    assert_eq!(Vec::from_iter(findings.map(|finding| finding.code)), ["links_unchecked"]);
+}

@@ -126,7 +126,14 @@ fn caches(tracker: &Tracker) -> Vec<CacheRow> {
         hit_ratio: hit_ratio(hits, misses),
         ..row
     };
-    rows.into_iter().take(CACHES_MAX).map(finish).collect()
+    let mut rows: Vec<_> = rows.into_iter().take(CACHES_MAX).map(finish).collect();
+    rows.sort_by(|a, b| natural(&a.namespace).cmp(&natural(&b.namespace)));
+    rows
+}
+
+/// Returns a key that sorts `redis2` before `redis10`.
+fn natural(name: &str) -> (&str, usize, &str) {
+    (name.trim_end_matches(|c: char| c.is_ascii_digit()), name.len(), name)
 }
 
 fn links(tracker: &Tracker) -> Vec<LinkRow> {

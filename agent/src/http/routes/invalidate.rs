@@ -17,6 +17,7 @@ use weft_proto::id::Namespace;
 use super::operations::{reserve_wait, run_wait, with_wait_options};
 use super::regions::{check_targets, regions};
 use crate::http::body::JsonBody;
+use crate::http::confirmation::{Confirmed, Strictness};
 use crate::http::error::ApiError;
 use crate::http::guard::ExtraTime;
 use crate::http::limits::{ACK_TIMEOUT_MAX, INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT};
@@ -27,7 +28,19 @@ use crate::http::types::{AcksReport, AcksResponse, InvalidateRequest, Invalidate
 pub(super) async fn invalidate(
     State(admin): State<Admin>,
     Extension(extra_time): Extension<ExtraTime>,
+    strictness: Strictness,
     JsonBody(request): JsonBody<InvalidateRequest>,
+) -> Result<Confirmed<InvalidateResponse>, ApiError> {
+    let Json(response) = run(admin, extra_time, request).await?;
+    let is_confirmed = response.acks.as_ref().is_none_or(|acks| acks.enough)
+        && response.operation.as_ref().is_none_or(|operation| operation.enough != Some(false));
+    Ok(strictness.respond(is_confirmed, response))
+}
+
+async fn run(
+    admin: Admin,
+    extra_time: ExtraTime,
+    request: InvalidateRequest,
 ) -> Result<Json<InvalidateResponse>, ApiError> {
     Namespace::new(&request.namespace).map_err(|error| ApiError::bad_request(error.to_string()))?;
     let (mesh, namespace) = (&admin.mesh, &request.namespace);

@@ -127,7 +127,7 @@ fn sink_families(sinks: &[SinkStatus]) -> Vec<Family> {
         family(
             "weft_sink_incomplete",
             MetricKind::Gauge,
-            "1 if any candidate reported a gap or a refusal in the last hour, otherwise 0.",
+            "1 if any candidate reported a gap or a refusal that was not dismissed, otherwise 0.",
             |sink| sink.incomplete.into(),
         ),
         family(
@@ -190,6 +190,11 @@ fn resp_families(resp: &RespStatus) -> Vec<Family> {
             "weft_resp_used_bytes",
             "Size of all databases, as counted against maxmemory.",
             resp.used_bytes,
+        ),
+        gauge(
+            "weft_resp_max_bytes",
+            "Limit on the size of all databases, or 0 for none.",
+            resp.max_bytes,
         ),
         counter("weft_resp_expired_keys_total", "Keys that have expired.", resp.expired),
         counter(

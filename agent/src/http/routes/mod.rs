@@ -31,11 +31,13 @@ use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::http::StatusCode;
 use axum::middleware::from_fn;
+use axum::response::Response;
 use axum::routing::{MethodRouter, get, post};
+use futures_util::FutureExt as _;
 
 use super::assets;
 use super::body::discard;
-use super::error::ApiError;
+use super::error::{ApiError, Refusal};
 use super::guard::Access;
 use super::state::Admin;
 
@@ -65,6 +67,7 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/regions/resync", Authenticated, post(regions::resync)),
         ("/v1/sinks/list", Authenticated, post(sinks::list)),
         ("/v1/sinks/retry", Authenticated, post(sinks::retry)),
+        ("/v1/sinks/dismiss", Authenticated, post(sinks::dismiss)),
         ("/v1/sinks/skip", Authenticated, post(sinks::skip)),
         ("/v1/operations", Authenticated, get(operations::stats).post(operations::progress)),
         ("/v1/why", Authenticated, get(regions::why)),
@@ -133,11 +136,18 @@ pub(crate) fn mountable_router<S>(admin: Admin) -> Router<S> {
         api = api.route(path, handlers);
     }
     let (guard, access_by_path) = (Arc::clone(&admin.guard), Arc::new(access_by_path));
+    let inspector = admin.mesh.inspector();
     let api_guard = from_fn(move |request: Request, next| {
         // Axum has already removed the prefix of a nested router. A path that is not listed
         // literally gets the strictest rule.
-        let access = access_by_path.get(request.uri().path()).copied();
-        Arc::clone(&guard).handle(access.unwrap_or(Access::Authenticated), request, next)
+        let route = access_by_path.get_key_value(request.uri().path());
+        let (&path, &access) = route.unwrap_or((&"the admin API", &Access::Authenticated));
+        let inspector = inspector.clone();
+        Arc::clone(&guard).handle(access, request, next).inspect(move |response: &Response| {
+            if let Some(Refusal(error)) = response.extensions().get() {
+                inspector.refused(&format!("requests to {path}"), error);
+            }
+        })
     });
     let guard = Arc::clone(&admin.guard);
     let asset_guard =

@@ -14,6 +14,7 @@ use weft::{ConsistencyToken, OperationError, Wait};
 
 use super::regions::{check_targets, regions};
 use crate::http::body::JsonBody;
+use crate::http::confirmation::{Confirmed, Strictness};
 use crate::http::error::ApiError;
 use crate::http::guard::ExtraTime;
 use crate::http::limits::{WAIT_TIMEOUT_MAX, WAITS_MAX};
@@ -81,8 +82,9 @@ pub(super) async fn run_wait(wait: Wait<'_>) -> Result<OperationResponse, ApiErr
 pub(super) async fn progress(
     State(admin): State<Admin>,
     Extension(extra_time): Extension<ExtraTime>,
+    strictness: Strictness,
     JsonBody(request): JsonBody<OperationRequest>,
-) -> Result<Json<OperationResponse>, ApiError> {
+) -> Result<Confirmed<OperationResponse>, ApiError> {
     let OperationRequest { id, wait } = request;
     let regions = regions(&admin).await?;
     let id: ConsistencyToken = match id {
@@ -92,12 +94,14 @@ pub(super) async fn progress(
         None => regions.id().await?,
     };
     let Some(wait_request) = wait else {
-        return Ok(Json(OperationResponse::new(regions.status(&id).await?, None)));
+        return Ok(
+            strictness.respond(true, OperationResponse::new(regions.status(&id).await?, None))
+        );
     };
     let _slot = reserve_wait(&admin, &wait_request, &extra_time).await?;
     run_wait(with_wait_options(regions.wait_for(&id, wait_request.stage), &wait_request))
         .await
-        .map(Json)
+        .map(|response| strictness.respond(response.enough != Some(false), response))
 }
 
 /// Query parameters that override the configured health thresholds.

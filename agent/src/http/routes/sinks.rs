@@ -1,4 +1,4 @@
-//! `/v1/sinks/*`: lists, retries and skips the keys that a sink has set aside.
+//! `/v1/sinks/*`: lists, retries and skips the keys that a sink has set aside, and dismisses its gaps.
 
 use axum::Json;
 use axum::extract::State;
@@ -35,6 +35,15 @@ pub(super) async fn retry(
     let sink = find(&admin, &request.sink)?;
     let count = sink.set_aside().len();
     sink.retry();
+    Ok(Json(SinkResponse { schema: SCHEMA, count }))
+}
+
+pub(super) async fn dismiss(
+    State(admin): State<Admin>,
+    JsonBody(request): JsonBody<SinkRequest>,
+) -> Result<Json<SinkResponse>, ApiError> {
+    let count = find(&admin, &request.sink)?.dismiss();
+    tracing::info!(sink = request.sink, count, "findings dismissed by an operator");
     Ok(Json(SinkResponse { schema: SCHEMA, count }))
 }
 

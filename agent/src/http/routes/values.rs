@@ -20,6 +20,7 @@ use weft::{ConsistencyToken, PublishError, Replicated, ReplicatedError, Replicat
 
 use crate::http::body::WriteBody;
 use crate::http::causal::{Siblings, check_causal, parse_after};
+use crate::http::confirmation::{Confirmed, Strictness};
 use crate::http::error::ApiError;
 use crate::http::guard::AuthenticatedRequest;
 use crate::http::limits::{INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT, TOKEN_TIMEOUT, WATCH_CHUNK_BYTES};
@@ -117,6 +118,7 @@ async fn reach(admin: &Admin, token: &str) -> Result<(), ApiError> {
         ApiError::unavailable(
             "this agent has not applied the writes in at_least yet; retry, or ask another agent",
         )
+        .unreported()
     })
 }
 
@@ -155,8 +157,9 @@ pub(super) async fn siblings(
 
 pub(super) async fn set(
     State(admin): State<Admin>,
+    strictness: Strictness,
     WriteBody(request): WriteBody<SetRequest>,
-) -> Result<Json<WriteResponse>, ApiError> {
+) -> Result<Confirmed<WriteResponse>, ApiError> {
     let SetRequest { namespace, key, key_hex, value, value_hex, after, .. } = request;
     let SetRequest { ttl_ms, tags, acked, timeout_ms, .. } = request;
     check_served(&admin, &namespace)?;
@@ -178,7 +181,8 @@ pub(super) async fn set(
         Ok(Err(ReplicatedError::Uncopied { holders, .. })) => Some(holders),
         result => check_write(result).map(|()| None)?,
     };
-    Ok(Json(WriteResponse { schema: SCHEMA, written: 1, acked_only }))
+    Ok(strictness
+        .respond(acked_only.is_none(), WriteResponse { schema: SCHEMA, written: 1, acked_only }))
 }
 
 pub(super) async fn delete(

@@ -125,6 +125,11 @@ impl Admin {
                 ("connections", status.connections as u64),
                 ("keys", status.keys as u64),
                 ("commands", status.commands),
+                ("hits", status.hits),
+                ("misses", status.misses),
+                ("evicted", status.evicted),
+                ("used_bytes", status.used_bytes as u64),
+                ("max_bytes", status.max_bytes as u64),
             ];
             let role = if status.is_leader { "leader" } else { "follower" };
             summary.roles.push(RoleSummary::new("redis", role, &figures));

@@ -84,7 +84,7 @@ pub(crate) struct Namespaces {
 #[derive(Debug)]
 struct Namespace {
     /// Set once the replica has synchronised or failed to open.
-    replica: OnceLock<Result<Replicated<Vec<u8>>, String>>,
+    replica: OnceLock<Result<Replicated<Vec<u8>>, Finding>>,
     /// `None` without a snapshot directory.
     file: Option<SnapshotFile>,
     conflicts: Conflicts,
@@ -95,7 +95,7 @@ impl Namespace {
     fn unavailable(&self, name: &str) -> Option<String> {
         match self.replica.get() {
             None => Some(format!("the replica of {name} is not synchronised yet")),
-            Some(replica) => replica.as_ref().err().cloned(),
+            Some(replica) => replica.as_ref().err().map(Finding::to_string),
         }
     }
 }
@@ -159,7 +159,9 @@ impl Namespaces {
             error!(namespace = name, %problem, "cannot open replicated namespace");
             let is_file = matches!(problem, weft::ReplicatedError::Snapshot { .. });
             let remedy = if is_file { "; replace the file or move it away" } else { "" };
-            format!("cannot open replicated namespace {name}: {problem}{remedy}; then restart this agent")
+            let text = format!("cannot open replicated namespace {name}: {problem}{remedy}; then restart this agent");
+            let code = if is_file { "snapshot_unreadable" } else { "replica_unavailable" };
+            Finding::from_warning(code, Severity::Critical, &text)
         });
         if let Ok(replica) = &replica {
             let (entries, holders) = (replica.len(), replica.state().holders);
@@ -227,7 +229,11 @@ impl Namespaces {
 
     /// Returns the state of each snapshot file.
     pub(in crate::http) fn snapshots(&self) -> Vec<SnapshotStatus> {
-        self.files().map(SnapshotFile::status).collect()
+        let status = |Namespace { replica, file, .. }: &Namespace| {
+            let empty = matches!(replica.get(), Some(Ok(replica)) if replica.is_empty());
+            Some(SnapshotStatus { empty, ..file.as_ref()?.status() })
+        };
+        self.by_name.values().filter_map(status).collect()
     }
 
     /// Returns a warning for each namespace whose saves fail or are overdue.
@@ -235,11 +241,13 @@ impl Namespaces {
         self.files().filter_map(SnapshotFile::warning)
     }
 
-    /// Returns [`warnings`](Self::warnings) as findings.
+    /// Returns [`warnings`](Self::warnings) as findings, and the failures to open a namespace.
     pub(super) fn findings(&self) -> impl Iterator<Item = Finding> {
         let remedy = "check the free space and permissions of the snapshot directory";
+        let failures = self.by_name.values().filter_map(|it| it.replica.get()?.as_ref().err());
         self.warnings()
             .map(move |text| Finding::new("snapshot_failing", Severity::Warning, text, remedy))
+            .chain(failures.cloned())
     }
 
     /// Describes the namespaces whose snapshot files are not up to date, if there are any.
@@ -279,7 +287,7 @@ impl Namespaces {
         loop {
             let synchronised = self.synchronised.notified();
             if let Some(replica) = self.by_name[name].replica.get() {
-                return replica.clone();
+                return replica.clone().map_err(|finding| finding.to_string());
             }
             synchronised.await;
         }
@@ -320,6 +328,6 @@ impl Namespaces {
             let advice = advice.as_deref().unwrap_or("retry when the agent is ready");
             ApiError::unavailable(format!("the replica is not synchronised yet; {advice}"))
         })?;
-        replica.as_ref().map_err(ApiError::unavailable)
+        replica.as_ref().map_err(|finding| ApiError::unavailable(finding.to_string()))
     }
 }

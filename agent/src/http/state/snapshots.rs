@@ -148,6 +148,7 @@ impl SnapshotFile {
         let is_saved = (state.saved.zip(state.snapshot.as_ref()))
             .is_some_and(|(saved, snapshot)| saved.fingerprint == snapshot.print());
         SnapshotStatus {
+            empty: false,
             namespace: self.namespace.clone(),
             unsaved: !is_saved,
             age_ms: u64::try_from(state.saved_at.elapsed().as_millis()).unwrap_or(u64::MAX),

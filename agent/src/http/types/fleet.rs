@@ -141,8 +141,7 @@ pub(crate) struct PeerFigures {
     pub(crate) issued_per_s: Option<f64>,
     pub(crate) applied_per_s: Option<f64>,
     pub(crate) hit_ratio: Option<f64>,
-    /// Its role in the Raft group (service `raft`; figures `term` and `applied`) and among the
-    /// Redis servers (service `redis`; figures `connections`, `keys` and `commands`).
+    /// Its part in the Raft group, the Redis servers, brokers and sinks.
     pub(crate) roles: Vec<RoleSummary>,
 }
 

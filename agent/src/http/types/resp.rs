@@ -31,6 +31,8 @@ pub(crate) struct RespStatus {
     pub(crate) misses: u64,
     pub(crate) keys: usize,
     pub(crate) used_bytes: usize,
+    /// The limit on `used_bytes` that is in effect, or zero if there is none.
+    pub(crate) max_bytes: usize,
     pub(crate) expired: u64,
     pub(crate) evicted: u64,
     pub(crate) tracked_keys: usize,

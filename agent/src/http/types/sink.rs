@@ -20,7 +20,7 @@ pub(crate) struct SinkStatus {
     pub(crate) pending: u64,
     pub(crate) lag_ms: u64,
     pub(crate) set_aside: u64,
-    /// Whether any candidate has reported a gap or a refusal in the last hour.
+    /// Whether any candidate has reported a gap or a refusal that was not dismissed.
     pub(crate) incomplete: bool,
     pub(crate) failures: u64,
     pub(crate) refused: u64,

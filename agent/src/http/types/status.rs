@@ -88,6 +88,9 @@ pub(crate) struct SnapshotStatus {
     pub(crate) namespace: String,
     /// Whether the values have changed since this process saved them, or it has not saved them yet.
     pub(crate) unsaved: bool,
+    /// Whether the namespace is open and has no values.
+    #[serde(default)]
+    pub(crate) empty: bool,
     /// The time since the file was last known to be up to date, or else since the agent started.
     pub(crate) age_ms: u64,
     /// The number of failed saves.

@@ -252,13 +252,17 @@ fn anonymous_router_is_read_only_and_accepts_only_listed_host_names() {
 struct Demo {
     child: Child,
     events: Receiver<Value>,
+    /// The demo's `TMPDIR`.
+    temp: tempfile::TempDir,
 }
 
 impl Demo {
     fn start(kill_every: &str) -> Self {
+        let temp = tempfile::tempdir().expect("a directory");
         let mut child = Command::new(WEFT)
             .args(["demo", "--dashboard", "--peers=3", "--rate=20", "-o", "json"])
             .args(["--kill-every", kill_every])
+            .env("TMPDIR", temp.path())
             .stdout(Stdio::piped())
             .spawn()
             .expect("start the demo");
@@ -268,7 +272,11 @@ impl Demo {
             let mut events = lines.map_while(|line| serde_json::from_str(&line.ok()?).ok());
             events.try_for_each(|event| sender.send(event))
         });
-        Self { child, events }
+        Self { child, events, temp }
+    }
+
+    fn has_files(&self) -> bool {
+        self.temp.path().read_dir().expect("list the directory").next().is_some()
     }
 
     fn next(&self, kind: &str) -> Value {
@@ -317,13 +325,46 @@ fn demo_dashboard_shows_a_killed_peer_recover_and_leaves_no_process() {
     let mut pids = ready["pids"].as_array().unwrap().clone();
     pids.extend(demo.events.iter().chain([restarted]).map(|event| event["pid"].clone()));
     assert!(!pids.iter().any(is_running), "{pids:?}");
+    assert!(!demo.has_files());
+}
+
+#[test]
+fn demo_dashboard_has_readable_keys_busy_services_and_a_second_region() {
+    let demo = Demo::start("0");
+    let ready = demo.next("ready");
+    let addr = ready["agent"].as_str().unwrap().trim_start_matches("http://").parse().unwrap();
+    let session = sign_in(addr, "", ready["url"].as_str().unwrap());
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    wait_until("every service has traffic", 2 * TIMEOUT, || {
+        let fleet = request(addr, "GET /v1/fleet", &session, "").json();
+        let peers = list(&fleet["peers"]);
+        let busy = |service: &str, figure: &str| {
+            let roles = peers.iter().flat_map(|peer| list(&peer["figures"]["roles"]));
+            let roles = roles.filter(|role| role["service"] == service);
+            roles.filter(|role| role["figures"][figure].as_u64() > Some(0)).count()
+        };
+        let link = &fleet["regions"][0];
+        busy("redis", "hits") == 3
+            && busy("raft", "keys") == if cfg!(feature = "strong") { 3 } else { 0 }
+            && ["sent", "received"].into_iter().all(|figure| link[figure].as_u64() > Some(0))
+            && fleet["health"] == "healthy"
+    });
+    wait_until("a sample has a hot key", TIMEOUT, || {
+        let rows = list(&request(addr, "GET /v1/fleet/invalidated", &session, "").json()["keys"]);
+        assert!(rows.iter().all(|row| row["key"].is_string()), "{rows:?}");
+        rows.iter().any(|row| row["key"] == "product:42" || row["key"] == "user:42")
+    });
+    let client = redis::Client::open(ready["redis"].as_str().unwrap()).unwrap();
+    assert!(super::resp::run::<u64>(&mut client.get_connection().unwrap(), "DBSIZE") > 0);
 }
 
 #[test]
 fn demo_dashboard_peers_exit_when_the_demo_is_killed() {
-    let demo = Demo::start("0");
+    let mut demo = Demo::start("0");
     let pids = demo.next("ready")["pids"].as_array().unwrap().clone();
     assert!(pids.len() == 2 && pids.iter().all(is_running), "{pids:?}");
-    drop(demo);
+    assert!(demo.has_files());
+    demo.child.kill().unwrap();
     wait_until("the peers exit", TIMEOUT, || !pids.iter().any(is_running));
+    assert!(!demo.has_files());
 }

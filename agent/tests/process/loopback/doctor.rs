@@ -121,6 +121,22 @@ async fn doctor_names_another_commit_but_not_a_library_peer() {
 }
 
 #[test]
+fn doctor_only_warns_once_foreign_packets_have_stopped() {
+    let agent = Agent::start(loopback_agent("a"));
+    let stray =
+        Agent::start(loopback_agent("b").with("--cluster", "other").with("--seed", agent.mesh()));
+    Diagnosis::wait_for(&agent, "cluster");
+    drop(stray);
+    wait_until("the check warns", TIMEOUT, || {
+        Diagnosis::of(&agent).check("cluster")["status"] == "warning"
+    });
+    assert_eq!(
+        [run(&agent, &["doctor"]).0, run(&agent, &["doctor", "--strict"]).0],
+        [0, 1].map(Some)
+    );
+}
+
+#[test]
 fn doctor_names_a_stopped_peer_until_it_is_forgotten() {
     let mut agents = loopback_mesh(&["a", "b", "it's"]);
     wait_for_agreement(&agents);

@@ -155,12 +155,38 @@ fn health_is_unhealthy_while_operations_violate_the_configured_rules() {
 
     std::fs::write(&file, "").unwrap();
     assert_eq!(weft_at(agent.http(), &["reload"]).1, "applied: health-min-success-rate\n");
-    let health = agent.health();
-    assert!(health["status"] == "unhealthy" && has_code(&health, "operations_failing"), "{health}");
+    assert_eq!(agent.health()["status"], "healthy", "one timeout is not a failure of the mesh");
     assert_eq!(operations("")["problems"], json!(["success rate is 0.0%"]));
-    let (code, text, _) = weft_at(agent.http(), &["check", "--healthy"]);
-    assert!(code == 1 && text.contains("unhealthy: waits for other regions"), "{text}");
+    wait_until("repeated timeouts make the agent unhealthy", TIMEOUT, || {
+        agent.request("POST", "/v1/operations", &wait.to_string()).unwrap();
+        let (code, text, _) = weft_at(agent.http(), &["check", "--healthy"]);
+        code == 1
+            && text.contains("unhealthy: waits for other regions")
+            && has_code(&agent.health(), "operations_failing")
+    });
     agent.get("/readyz").expect("readiness ignores the health rules");
+}
+
+#[test]
+fn wait_that_times_out_has_a_failing_status_on_request() {
+    let spec =
+        |name| loopback_agent(name).with("--replicated", "carts").with("--failure-detector", "wan");
+    let first = Agent::start(spec("a"));
+    let agents = [Agent::start(spec("b").with("--seed", first.mesh())), first];
+    wait_for_agreement(&agents);
+    let statuses = |header: &str, timeout_ms: u32| {
+        [("invalidate", json!({"namespace": "n", "keys": ["k"]})), ("values/set", json!({"namespace": "carts", "key": "k", "value": "v"}))].map(|(route, mut body)| {
+            (body["acked"], body["timeout_ms"]) = (json!(1), json!(timeout_ms));
+            let mut stream = weft_test_support::admin_socket::connect(agents[0].http()).unwrap();
+            let head = format!("POST /v1/{route} HTTP/1.0\r\nHost: localhost\r\n{header}Content-Type: application/json");
+            write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.to_string().len()).unwrap();
+            BufReader::new(stream).lines().next().unwrap().unwrap()[9..12].to_owned()
+        })
+    };
+    let strict = "Prefer: handling=strict\r\n";
+    wait_until("both writes are confirmed", TIMEOUT, || statuses(strict, 2_000) == ["200"; 2]);
+    agents[1].pause();
+    assert_eq!([statuses("", 10), statuses(strict, 10)], [["200"; 2], ["504"; 2]]);
 }
 
 #[tokio::test]

@@ -18,6 +18,8 @@ mod fleet;
 mod freshness;
 mod group_writes;
 mod health;
+#[cfg(target_os = "linux")]
+mod large_requests;
 mod leases;
 mod library;
 mod logging;
@@ -29,6 +31,7 @@ mod packaging;
 mod peer_names;
 mod portability;
 mod process_faults;
+mod refusals;
 mod regions;
 mod released;
 mod replicated;

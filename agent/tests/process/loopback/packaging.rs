@@ -156,6 +156,8 @@ fn assert_manifest_runs(manifest: &str) {
         Pod { agent: start(&settings, &args), settings }
     };
     let first = start_pod("pod-0", weft_test_support::ports::reserve());
+    let alone = first.agent.get_unauthenticated("/readyz").expect_err("no peer").to_string();
+    assert!(alone.contains("members"), "{alone}");
     let second = start_pod("pod-1", first.agent.mesh());
     let [mut writer, mut reader] = [&first, &second].map(|pod| {
         wait_for_probes(container, pod);

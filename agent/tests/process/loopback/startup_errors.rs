@@ -65,7 +65,7 @@ fn invalid_arguments_are_usage_errors() {
 
 #[test]
 fn invalid_setting_error_names_its_source() {
-    assert_fails(&["--seed", "nonsense"], EXIT_CONFIG, &["\"nonsense\"", "the port is missing"]);
+    assert_fails(&["--seed", "non:sense"], EXIT_CONFIG, &["\"non:sense\"", "not a number"]);
     assert_fails(&["--bind", "nowhere"], EXIT_CONFIG, &["--bind", "nowhere"]);
     assert_fails(&["--name", ""], EXIT_CONFIG, &["name"]);
     assert_fails(&["--bind", "0.0.0.0:0"], EXIT_CONFIG, &["0.0.0.0", "--insecure"]);

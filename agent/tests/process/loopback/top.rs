@@ -226,7 +226,7 @@ fn top_shows_leaders_and_region_links() {
     top.press("\t\t");
     top.shows(&["\nus disconnected"]);
     top.press("\t");
-    top.shows(&["\nraft a leader applied ", "\nredis a leader commands 0"]);
+    top.shows(&["\nraft a leader 0B, applied ", "\nredis a leader 0B of 256MiB, commands 0"]);
 }
 
 #[test]

@@ -193,3 +193,16 @@ async fn most_invalidated_keys_are_sampled_without_values() {
     let counted = hot["count"].as_u64().unwrap() + warm["count"].as_u64().unwrap();
     assert_eq!((&sample["records"], &sample["error"]), (&json!(counted), &json!(0)));
 }
+
+#[test]
+fn trace_fails_if_no_peer_has_a_free_filter() {
+    let agent = Agent::start(loopback_agent("a"));
+    for key in 0..16 {
+        agent
+            .request("POST", "/v1/trace", &format!(r#"{{"namespace":"n","key":"{key}"}}"#))
+            .unwrap();
+    }
+    let (code, _, error) =
+        crate::support::weft_at(agent.http(), &["trace", "-n", "n", "other", "--for", "1s"]);
+    assert!(code == 4 && error.contains("stop other traces"), "{code}: {error}");
+}

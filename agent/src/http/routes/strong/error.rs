@@ -14,6 +14,7 @@ pub(in crate::http) struct StrongError {
     error: ApiError,
     code: ErrorCode,
     unreachable: Vec<String>,
+    is_busy: bool,
 }
 
 impl StrongError {
@@ -23,7 +24,7 @@ impl StrongError {
 
     /// Returns the error for a request that was refused at a concurrency limit.
     pub(super) fn busy(message: impl Into<String>) -> Self {
-        Self::new(ApiError::unavailable(message), ErrorCode::Unavailable)
+        Self { is_busy: true, ..Self::new(ApiError::unavailable(message), ErrorCode::Unavailable) }
     }
 
     /// Returns the error for a reply of the wrong kind, which only a faulty voter sends.
@@ -33,7 +34,7 @@ impl StrongError {
     }
 
     const fn new(error: ApiError, code: ErrorCode) -> Self {
-        Self { error, code, unreachable: Vec::new() }
+        Self { error, code, unreachable: Vec::new(), is_busy: false }
     }
 }
 
@@ -74,10 +75,12 @@ impl From<Error> for StrongError {
 
 impl IntoResponse for StrongError {
     fn into_response(self) -> Response {
+        // The library reports the errors of the group.
+        let refusal = self.error.refusal().filter(|_| self.is_busy);
         let (status, mut body) = self.error.into_parts();
         body.code = Some(self.code.label().to_owned());
         body.unreachable = self.unreachable;
-        (status, axum::Json(body)).into_response()
+        (status, refusal, axum::Json(body)).into_response()
     }
 }
 

@@ -5,6 +5,7 @@ mod failover;
 mod limits;
 mod operation;
 mod restarts;
+mod views;
 pub(super) mod writers;
 
 use std::process::Output;
