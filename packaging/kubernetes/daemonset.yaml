@@ -107,6 +107,9 @@ spec:
               value: "$(POD_IP):7946"
             - name: WEFT_SEED
               value: "weft-peers.weft.svc.cluster.local:7946"
+            # Keeps a pod that finds no peer from becoming ready. Set 1 on a single node.
+            - name: WEFT_MIN_MEMBERS
+              value: "2"
             - name: WEFT_KEY_FILE
               value: "/etc/weft/key"
             # Listens on the pod address so that the kubelet and Prometheus can connect.

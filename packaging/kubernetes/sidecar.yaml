@@ -74,6 +74,9 @@ spec:
             # A short name resolves in the pod's own namespace.
             - name: WEFT_SEED
               value: "shop-weft-peers:7946"
+            # Keeps a pod that finds no peer from becoming ready. Set 1 for a single pod.
+            - name: WEFT_MIN_MEMBERS
+              value: "2"
             - name: WEFT_KEY_FILE
               value: "/etc/weft/key"
             - name: WEFT_HTTP_TOKEN_FILE
