@@ -32,7 +32,8 @@ const ZIPF_MAX: f64 = 5.0;
 /// and do not fail the run.
 ///
 /// With --dashboard, the peers instead run until Ctrl-C and nothing is checked. The demo prints a
-/// link to the live dashboard, and kills and restarts one peer after another.
+/// link to the live dashboard, and kills and restarts one peer after another. The fleet also has
+/// Redis servers, a link to a second region and, in builds with strong mode, a Raft group.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_long_help = format!(
     "Examples:

@@ -349,10 +349,10 @@ fn demo_dashboard_has_readable_keys_busy_services_and_a_second_region() {
             && ["sent", "received"].into_iter().all(|figure| link[figure].as_u64() > Some(0))
             && fleet["health"] == "healthy"
     });
-    wait_until("a sample has a hot key", TIMEOUT, || {
+    wait_until("a sample has the key of a cart", TIMEOUT, || {
         let rows = list(&request(addr, "GET /v1/fleet/invalidated", &session, "").json()["keys"]);
         assert!(rows.iter().all(|row| row["key"].is_string()), "{rows:?}");
-        rows.iter().any(|row| row["key"] == "product:42" || row["key"] == "user:42")
+        rows.iter().any(|row| row["key"].as_str().unwrap().starts_with("cart:"))
     });
     let client = redis::Client::open(ready["redis"].as_str().unwrap()).unwrap();
     assert!(super::resp::run::<u64>(&mut client.get_connection().unwrap(), "DBSIZE") > 0);

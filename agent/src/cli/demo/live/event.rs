@@ -14,6 +14,7 @@ pub(super) enum Event {
     Ready {
         url: String,
         agent: String,
+        redis: String,
         pids: Vec<u32>,
     },
     Killed {
@@ -42,11 +43,13 @@ impl Event {
 
     fn text(&self) -> String {
         match self {
-            Self::Ready { url, agent, pids } => format!(
+            Self::Ready { url, agent, redis, pids } => format!(
                 "{} peers are running under load. Open the dashboard:\n\n  {url}\n\n\
                  The link signs one browser in, within 60 s. For another link, run:\n\n  \
                  weft dashboard --agent {agent}\n\n\
-                 `weft top` and `weft doctor` take the same --agent. Press Ctrl-C to stop.\n",
+                 `weft top` and `weft doctor` take the same --agent. To use the Redis server:\n\n  \
+                 redis-cli -u {redis}\n\n\
+                 Press Ctrl-C to stop.\n",
                 pids.len() + 1
             ),
             Self::Killed { peer, pid, restart_in_ms } => format!(

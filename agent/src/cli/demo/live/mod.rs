@@ -2,14 +2,17 @@
 //!
 //! This process is the first peer and serves the dashboard. The others are child processes
 //! ([`peer`]) that embed the mesh and have no HTTP port. Unlike the plain demo, this one checks
-//! nothing and writes no files, because journals would grow for as long as it runs.
+//! nothing, because journals would grow for as long as it runs. Its only files are the voters'.
 
 mod event;
 pub(in crate::cli) mod peer;
+mod redis_server;
+mod region;
 mod workload;
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -19,12 +22,14 @@ use tokio::time::{sleep, timeout};
 use weft::Mesh;
 
 use self::event::Event;
-use self::peer::{LivePeerArgs, PeerProcess};
+use self::peer::{LivePeerArgs, PeerProcess, SERVERS_MAX};
+use self::redis_server::RedisServer;
 use self::workload::Load;
 use super::args::DemoArgs;
+use super::fleet::TempDir;
 use crate::cli::dashboard::sign_in_url;
 use crate::cli::exit::Failure;
-use crate::http::{Admin, Listeners, Namespaces, router, serve};
+use crate::http::{Admin, Listeners, router, serve};
 
 /// Time for the peers to start and discover each other on a busy machine.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,18 +42,20 @@ pub(super) fn run(args: &DemoArgs) -> Result<ExitCode, Failure> {
         let mut interrupt = listen(SignalKind::interrupt())?;
         let mut terminate = listen(SignalKind::terminate())?;
         let mut hangup = listen(SignalKind::hangup())?;
+        let dir = TempDir::create()?;
         // Dropping the demo's future kills its child processes.
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hangup.recv() => {}
-            Err(failure) = run_fleet(args) => return Err(failure),
-        }
-        Ok(ExitCode::SUCCESS)
+        let result = tokio::select! {
+            _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
+            _ = terminate.recv() => Ok(ExitCode::SUCCESS),
+            _ = hangup.recv() => Ok(ExitCode::SUCCESS),
+            Err(failure) = run_fleet(args, &dir.0) => Err(failure),
+        };
+        peer::remove_directories(&dir.0);
+        result
     })
 }
 
-async fn run_fleet(args: &DemoArgs) -> Result<Infallible, Failure> {
+async fn run_fleet(args: &DemoArgs, dir: &Path) -> Result<Infallible, Failure> {
     let listeners = Listeners::open((Ipv4Addr::LOCALHOST, args.port).into())
         .await
         .map_err(|problem| anyhow!("{problem}; choose another --port"))?;
@@ -58,15 +65,27 @@ async fn run_fleet(args: &DemoArgs) -> Result<Infallible, Failure> {
         cluster: format!("weft-demo-{}", std::process::id()),
         number: 1,
         seed: None,
+        port: 0,
+        // Two voters would lose their majority at every kill.
+        servers: if args.peers < SERVERS_MAX { 1 } else { SERVERS_MAX },
+        dir: dir.to_owned(),
         load: Load { rate: args.rate, keys: args.keys, zipf: args.zipf, random: args.seed },
     };
-    let mesh = first.start_mesh().await?;
-    let admin = Admin::new(mesh.clone(), Namespaces::open(&mesh, &[], 0, None), None).embedded();
+    let mut admin = first.start().await?;
+    let redis = RedisServer::start(&mut admin)?;
+    let mesh = admin.mesh().clone();
+    #[cfg(feature = "strong")]
+    let strong = workload::run_strong(&mesh);
+    #[cfg(not(feature = "strong"))]
+    let strong = std::future::pending::<anyhow::Result<Infallible>>();
     let template = LivePeerArgs { seed: Some(mesh.status().addr), ..first.clone() };
     tokio::select! {
         () = serve(listeners, router(admin.clone())) => unreachable!("it runs until it is dropped"),
         Err(error) = workload::run(&mesh, first.load, first.number) => Err(error.into()),
-        result = supervise(args, &template, &admin, addr) => result,
+        Err(error) = redis.run(&mesh, first.load, first.number) => Err(error.into()),
+        Err(error) = strong => Err(error.into()),
+        Err(error) = region::run(&admin, &first.cluster, first.load) => Err(error.into()),
+        result = supervise(args, &template, &admin, addr, redis.url()) => result,
     }
 }
 
@@ -76,6 +95,7 @@ async fn supervise(
     template: &LivePeerArgs,
     admin: &Admin,
     addr: SocketAddr,
+    redis: String,
 ) -> Result<Infallible, Failure> {
     let spawn = |number| PeerProcess::spawn(LivePeerArgs { number, ..template.clone() });
     let mut peers = (2..=args.peers).map(spawn).collect::<anyhow::Result<Vec<_>>>()?;
@@ -83,7 +103,7 @@ async fn supervise(
     let agent = format!("http://{addr}");
     let url = sign_in_url(&agent, &admin.create_sign_in_code());
     let pids = peers.iter().map(PeerProcess::pid).collect();
-    Event::Ready { url, agent, pids }.print(args.output)?;
+    Event::Ready { url, agent, redis, pids }.print(args.output)?;
     if args.kill_every == 0 {
         return std::future::pending().await;
     }
@@ -99,7 +119,7 @@ async fn supervise(
         sleep(phase).await;
         // This also restarts any peer that the user has killed.
         for peer in &mut peers {
-            if peer.restart_if_exited()? {
+            if peer.restart_if_exited(admin.mesh())? {
                 Event::Restarted { peer: peer.name(), pid: peer.pid() }.print(args.output)?;
             }
         }

@@ -16,6 +16,10 @@ use crate::cli::demo::keys::KeyStream;
 const BATCHES_PER_SECOND: u32 = 25;
 /// Reads per write, which keeps the hit ratios realistic.
 const READS_PER_WRITE: u64 = 20;
+/// These rows change often enough to lead a one-second sample and to fill a trace.
+const HOT_ROWS: [u32; 7] = [42, 107, 256, 314, 512, 777, 901];
+/// About one in this many writes goes to a hot row. It shares no factor with their number.
+const WRITES_PER_HOT_WRITE: u32 = 8;
 
 /// The parameters of a peer's workload, as in `weft demo`.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -30,6 +34,13 @@ pub(super) struct Load {
     /// Seed of the key streams.
     #[arg(long)]
     pub(super) random: u64,
+}
+
+impl Load {
+    /// Returns the seed of the key streams of the peer with this number.
+    pub(super) const fn seed(self, number: usize) -> u64 {
+        self.random.wrapping_add(number as u64)
+    }
 }
 
 struct Table {
@@ -77,19 +88,43 @@ const TABLES: [Table; 3] = [
 
 /// Runs the workload of the peer with this number. Returns only if it fails.
 pub(super) async fn run(mesh: &Mesh, load: Load, number: usize) -> anyhow::Result<Infallible> {
-    let seed = load.random.wrapping_add(number as u64);
-    let tables = TABLES.iter().map(|table| table.run(mesh, load, seed));
+    let tables = TABLES.iter().map(|table| table.run(mesh, load, load.seed(number)));
     try_join_all(tables).await?;
     unreachable!("each table's workload returns only if it fails")
 }
 
+/// Keeps writing stock levels to the Raft group.
+#[cfg(feature = "strong")]
+pub(super) async fn run_strong(mesh: &Mesh) -> anyhow::Result<Infallible> {
+    const PRODUCTS: u64 = 100;
+    /// Long, because every voter syncs each write to its disk.
+    const WRITE_INTERVAL: Duration = Duration::from_millis(500);
+
+    let stock = mesh.strong::<u64>("stock", weft::Raw).build()?;
+    let mut count = 0;
+    loop {
+        // Writes can fail while the group forms or elects a leader.
+        stock.put(format!("product:{}", count % PRODUCTS), &count).await.ok();
+        count += 1;
+        sleep(WRITE_INTERVAL).await;
+    }
+}
+
 impl Table {
     async fn run(&self, mesh: &Mesh, load: Load, seed: u64) -> anyhow::Result<Infallible> {
-        let cache = mesh.cache_builder(self.namespace).capacity(self.capacity).build()?;
+        // The dashboard can name and trace a key only if its records carry more than its hash.
+        let cache = mesh.cache_builder(self.namespace).full_keys(true);
+        let cache = cache.capacity(self.capacity).build()?;
         let keys = (load.keys / self.keys_divisor).max(1);
         let mut reads = KeyStream::zipf(keys, load.zipf, seed)?;
         // With the skew of the reads, popular keys would be invalidated as soon as they are cached.
         let mut writes = KeyStream::zipf(keys, load.zipf / 2.0, !seed)?;
+        let mut next_written = || match writes.next_key() {
+            row if row % WRITES_PER_HOT_WRITE == 1 => {
+                HOT_ROWS[row as usize % HOT_ROWS.len()] % keys
+            }
+            row => row,
+        };
         let mut ticks = interval(Duration::from_secs(1) / BATCHES_PER_SECOND);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         // Counts in fractions of a write, because a batch may be due less than one.
@@ -100,7 +135,7 @@ impl Table {
             let count = credit / per_write;
             credit %= per_write;
             let reads = (0..count * READS_PER_WRITE).map(|_| self.read(&cache, reads.next_key()));
-            let writes = (0..count).map(|_| self.write(&cache, writes.next_key()));
+            let writes = (0..count).map(|_| self.write(&cache, next_written()));
             try_join(try_join_all(reads), try_join_all(writes)).await?;
         }
     }
