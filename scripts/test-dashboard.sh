@@ -30,9 +30,12 @@ done
 ((${#steps[@]} > 0)) || steps=(lint test)
 
 export PATH="$PWD/target/tools/node/bin:$PATH:/usr/sbin:/sbin"
-for tool in node npm chromium; do
-  command -v "$tool" > /dev/null || die "$tool is missing; run scripts/install-tools.sh"
-done
+need_tools() {
+  for tool in "$@"; do
+    command -v "$tool" > /dev/null || die "$tool is missing; run scripts/install-tools.sh"
+  done
+}
+need_tools node npm chromium
 CHROMIUM=$(command -v chromium)
 export CHROMIUM
 
@@ -69,6 +72,7 @@ need_agent() {
 
 run_tests() {
   need_agent
+  need_tools redis-server redis-cli
   local node=(node --test --test-concurrency 2 --test-reporter spec "$installed"/*.test.js)
   if [ "$root" = no ]; then
     echo "omitted: the partition, which needs a network namespace (--no-root)"

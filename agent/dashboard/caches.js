@@ -11,6 +11,7 @@ import {
   button,
   card,
   empty,
+  gauge,
   keyText,
   meter,
   muted,
@@ -35,12 +36,7 @@ const usage = (cache) =>
 /** @param {Cache} cache */
 function usageCell(cache) {
   const { used, limit, format } = usage(cache);
-  return h(
-    "span.gauge",
-    {},
-    h("span", {}, format(used), muted(` of ${format(limit)}`)),
-    meter(used, limit),
-  );
+  return gauge(used, limit, format);
 }
 
 /** @type {Table<Cache>} */

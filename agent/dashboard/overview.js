@@ -2,7 +2,7 @@
 
 import { chart, sparkline } from "./charts.js";
 import { h } from "./dom.js";
-import { serviceCards, sinkCard } from "./services.js";
+import { serviceCards } from "./services.js";
 import { clock, compact, count, millis, percent, plural } from "./text.js";
 import { topology } from "./topology.js";
 import { button, card, empty, findingList, mark, peerLink, tone } from "./widgets.js";
@@ -41,7 +41,6 @@ export function overview(fleet) {
     card({ title: "Topology", span: 8 }, topology(fleet)),
     card({ title: "Events", span: 4 }, events(fleet.events)),
     serviceCards(fleet),
-    sinkCard(fleet),
   ];
 }
 

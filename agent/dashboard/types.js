@@ -28,7 +28,7 @@
  *   queue_records: number, queue_capacity: number, issued_per_s: Maybe, applied_per_s: Maybe,
  *   hit_ratio: Maybe, roles: Role[],
  * }} PeerFigures
- * @typedef {{service: string, role: string, figures: Record<string, number>}} Role
+ * @typedef {{service: string, role: string, figures: Record<string, number | undefined>}} Role
  * @typedef {{
  *   namespace: string, replicated: boolean, peers: number, entries: number, capacity: number,
  *   bytes: number, bytes_limit: number, hit_ratio: Maybe, lookups_per_s: Maybe,

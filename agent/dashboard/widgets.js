@@ -131,6 +131,15 @@ export function meter(used, limit) {
   return h("svg.meter", { "aria-hidden": "true" }, h("rect", { width, height: "100%", rx: 3 }));
 }
 
+/**
+ * An amount and its limit, as text and as a bar.
+ * @param {number} used @param {number} limit @param {(value: number) => string} format
+ */
+export function gauge(used, limit, format) {
+  const text = h("span", {}, format(used), muted(` of ${format(limit)}`));
+  return h("span.gauge", {}, text, meter(used, limit));
+}
+
 /** Labelled figures. @param {[label: string, value: Child][]} pairs */
 export function facts(pairs) {
   const rows = pairs.map(([label, value]) =>

@@ -17,27 +17,29 @@ export const ADMIN_TOKEN = "admin-token-that-no-browser-may-see";
 export const HAS_OWN_NETWORK = "HOST_NETNS" in process.env;
 
 /** The script copies this file to target/dashboard. */
-const WEFT = fileURLToPath(new URL("../debug/weft", import.meta.url));
+export const WEFT = fileURLToPath(new URL("../debug/weft", import.meta.url));
 const ENV = Object.fromEntries(
   Object.entries(process.env).filter(([name]) => !name.startsWith("WEFT_")),
 );
 // Each agent has its own loopback address, derived from the process ID, so ports can be fixed.
 // They lie below both the ephemeral ports and the ports that other tests reserve.
 const [MESH_PORT, GATEWAY_PORT, HTTP_PORT] = [17946, 17947, 17980];
-const hostOf = (index) => `127.${1 + ((process.pid >> 8) % 254)}.${process.pid % 256}.${index + 1}`;
+export const hostOf = (index) =>
+  `127.${1 + ((process.pid >> 8) % 254)}.${process.pid % 256}.${index + 1}`;
 
 const run = promisify(execFile);
 
-class Agent {
+export class Agent {
   #process = null;
 
   constructor(name, index, flags) {
     this.name = name;
     this.host = hostOf(index);
     this.url = `http://${this.host}:${HTTP_PORT}`;
+    const hasBroker = flags.some((flag) => flag.startsWith("--broker="));
     this.flags = [
       `--name=${name}`,
-      `--bind=${this.host}:${MESH_PORT}`,
+      ...(hasBroker ? [] : [`--bind=${this.host}:${MESH_PORT}`]),
       `--http=${this.host}:${HTTP_PORT}`,
       ...flags,
     ];

@@ -67,6 +67,36 @@ describe("generated fleets", () => {
     await tab.assertAccessible();
   });
 
+  test("services show units, and a dash for figures that a peer does not report", async () => {
+    const fleet = await load(responses(5, false));
+    const figures = { reconnects: 2, dropped: 7 };
+    fleet.peers[0].figures.roles.push(
+      { service: "link broker", role: "connected", figures: { ...figures, round_trip_us: 1500 } },
+      { service: "sink cdn", role: "active", figures: { lag_ms: 2500, set_aside: 4 } },
+    );
+    fleet.peers[1].figures.roles = [
+      { service: "link broker", role: "disconnected", figures },
+      {
+        service: "redis",
+        role: "follower",
+        figures: { used_bytes: 2048, max_bytes: 0, evicted: 9 },
+      },
+      { service: "raft", role: "stopped", figures: {} },
+    ];
+    server.push();
+    await tab.show("Overview");
+    for (const [title, peer, cells] of [
+      ["Broker of region links", "web-1", "connected|1.5 ms|2|7"],
+      ["Broker of region links", "web-2", "disconnected|–|2|7"],
+      ["Redis servers", "web-2", "follower|–|–|–|–|9|2 KiB"],
+      ["Raft group", "web-2", "stopped|–|–|–|–|–"],
+      ["Sinks", "web-1", "web-1|active|–|–|2.5 s|4|–"],
+    ]) {
+      await tab.expect(`[aria-label="${title}"] tr:has-text("${peer}") td`, cells.split("|"));
+    }
+    await tab.expect("[aria-label='Broker of region links'] tbody th", ["web-2", "web-1"]);
+  });
+
   test("text from other peers stays text on every screen, and is truncated", async () => {
     const fields =
       /^(cluster|region|zone|verdict|message|remedy|trouble|reason|subject|key|title|detail|version|namespace)$/;
