@@ -40,6 +40,15 @@ groups:
           summary: "{{ $labels.instance }} is unhealthy"
           runbook_url: docs/operations/runbook.md#weftunhealthy
 
+      - alert: WeftCriticalFinding
+        expr: count by (job, code) (weft_findings{level="critical"})
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Peers of {{ $labels.job }} report {{ $labels.code }}"
+          runbook_url: docs/operations/runbook.md#weftcriticalfinding
+
       - alert: WeftDegraded
         expr: count by (job) (weft_health == 1)
         for: 15m
@@ -49,10 +58,15 @@ groups:
           summary: "Degraded peers in {{ $labels.job }}: {{ $value }}"
           runbook_url: docs/operations/runbook.md#weftdegraded
 
-      # A member stays listed as down after `weft forget`, but no longer degrades health.
+      # The finding lasts as long as the horizon excludes the member. The rest is for releases
+      # without weft_findings, where a forgotten member stays listed but no longer degrades health.
       - alert: WeftMemberDown
         expr: |
-          max by (job) (weft_members_by_state{state="down"} and on (job, instance) weft_health > 0) > 0
+          max by (job) (
+            weft_findings{code="member_down"}
+              or (weft_members_by_state{state="down"} and on (job, instance) weft_health > 0
+                unless on (job, instance) weft_findings)
+          ) > 0
         for: 2m
         labels:
           severity: warning
@@ -186,6 +200,14 @@ groups:
           summary: "{{ $labels.instance }} is disconnected from its broker"
           runbook_url: docs/operations/runbook.md#weftbrokerdisconnected
 
+      - alert: WeftBrokerUnstable
+        expr: increase(weft_broker_reconnects_total[15m]) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps reconnecting to its broker"
+          runbook_url: docs/operations/runbook.md#weftbrokerunstable
+
       - alert: WeftSinkFailing
         expr: weft_sink_failing == 1
         for: 2m
@@ -233,6 +255,29 @@ groups:
           summary: "The sink {{ $labels.sink }} on {{ $labels.instance }} could not forward a change"
           runbook_url: docs/operations/runbook.md#weftsinkgap
 
+  - name: weft-replicas
+    rules:
+      - alert: WeftReplicaFull
+        expr: count by (job) (weft_findings{code="replica_full"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A replicated namespace of {{ $labels.job }} is full and refuses writes"
+          runbook_url: docs/operations/runbook.md#weftreplicafull
+
+      # Redis databases share another limit, and may evict keys at it.
+      - alert: WeftReplicaNearlyFull
+        expr: |
+          max by (job, namespace)
+            (weft_held_bytes{namespace!~"redis[0-9]+"} / weft_held_limit_bytes) > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.namespace }} in {{ $labels.job }} is nearly full"
+          runbook_url: docs/operations/runbook.md#weftreplicanearlyfull
+
   - name: weft-snapshots
     rules:
       - alert: WeftSnapshotFailing
@@ -271,6 +316,27 @@ groups:
           summary: "{{ $labels.job }} has {{ $value }} Redis leaders"
           runbook_url: docs/operations/runbook.md#weftredisseveralleaders
 
+      - alert: WeftRedisFull
+        expr: count by (job) (weft_findings{code="redis_full"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The Redis databases of {{ $labels.job }} are full and refuse writes"
+          runbook_url: docs/operations/runbook.md#weftredisfull
+
+      # A cache that evicts keys is meant to be full.
+      - alert: WeftRedisNearlyFull
+        expr: |
+          max by (job) (weft_resp_used_bytes / (weft_resp_max_bytes > 0)) > 0.8
+            unless sum by (job) (increase(weft_resp_evicted_keys_total[1d])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The Redis databases of {{ $labels.job }} are nearly full"
+          runbook_url: docs/operations/runbook.md#weftredisnearlyfull
+
       - alert: WeftRedisClientsRejected
         expr: increase(weft_resp_connections_rejected_total[5m]) > 0
         labels:
@@ -289,6 +355,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} knows no leader of the strong group"
           runbook_url: docs/operations/runbook.md#weftstrongnoleader
+
+      - alert: WeftStrongVoterMissing
+        expr: count by (job) (weft_findings{code="voter_missing"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The strong group of {{ $labels.job }} is missing a voter"
+          runbook_url: docs/operations/runbook.md#weftstrongvotermissing
 
       - alert: WeftStrongVoterProblem
         expr: weft_strong_has_problem == 1

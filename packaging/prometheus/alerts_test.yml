@@ -689,3 +689,176 @@ tests:
               summary: "a is near its limit of waits for other regions"
               runbook_url: docs/operations/runbook.md#weftregionwaitsaccumulating
       - {alertname: WeftRegionWaitsAccumulating, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_findings{job="weft-eu", instance="a", code="strong_unavailable", level="critical"}'
+        values: _x10 1x9 stale
+      - series: 'weft_findings{job="weft-eu", instance="a", code="clock_skew", level="warning"}'
+        values: 1x30
+    alert_rule_test:
+      - {alertname: WeftCriticalFinding, eval_time: 9m, exp_alerts: []}
+      - {alertname: WeftCriticalFinding, eval_time: 11m, exp_alerts: []}
+      - alertname: WeftCriticalFinding
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: weft-eu, code: strong_unavailable}
+            exp_annotations:
+              summary: "Peers of weft-eu report strong_unavailable"
+              runbook_url: docs/operations/runbook.md#weftcriticalfinding
+      - {alertname: WeftCriticalFinding, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_broker_reconnects_total{job="weft-eu", instance="a"}'
+        values: 0x4 1x14 2+1x4 6x20
+    alert_rule_test:
+      - {alertname: WeftBrokerUnstable, eval_time: 19m, exp_alerts: []}
+      - alertname: WeftBrokerUnstable
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu, instance: a}
+            exp_annotations:
+              summary: "a keeps reconnecting to its broker"
+              runbook_url: docs/operations/runbook.md#weftbrokerunstable
+      - {alertname: WeftBrokerUnstable, eval_time: 40m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_findings{job="weft-eu", instance="a", code="replica_full", level="critical"}'
+        values: _x10 1x9 stale
+      - series: 'weft_findings{job="weft-eu", instance="a", code="clock_skew", level="warning"}'
+        values: 1x30
+    alert_rule_test:
+      - {alertname: WeftReplicaFull, eval_time: 9m, exp_alerts: []}
+      - {alertname: WeftReplicaFull, eval_time: 10m, exp_alerts: []}
+      - alertname: WeftReplicaFull
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: weft-eu}
+            exp_annotations:
+              summary: "A replicated namespace of weft-eu is full and refuses writes"
+              runbook_url: docs/operations/runbook.md#weftreplicafull
+      - {alertname: WeftReplicaFull, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_held_bytes{job="weft-eu", instance="a", namespace="carts"}'
+        values: 80x9 81x9 80x9
+      - series: 'weft_held_limit_bytes{job="weft-eu", instance="a", namespace="carts"}'
+        values: 100x30
+      - series: 'weft_held_bytes{job="weft-eu", instance="a", namespace="redis0"}'
+        values: 99x30
+      - series: 'weft_held_limit_bytes{job="weft-eu", instance="a", namespace="redis0"}'
+        values: 100x30
+    alert_rule_test:
+      - {alertname: WeftReplicaNearlyFull, eval_time: 9m, exp_alerts: []}
+      - {alertname: WeftReplicaNearlyFull, eval_time: 14m, exp_alerts: []}
+      - alertname: WeftReplicaNearlyFull
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu, namespace: carts}
+            exp_annotations:
+              summary: "carts in weft-eu is nearly full"
+              runbook_url: docs/operations/runbook.md#weftreplicanearlyfull
+      - {alertname: WeftReplicaNearlyFull, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_findings{job="weft-eu", instance="a", code="redis_full", level="critical"}'
+        values: _x10 1x9 stale
+      - series: 'weft_findings{job="weft-eu", instance="a", code="clock_skew", level="warning"}'
+        values: 1x30
+    alert_rule_test:
+      - {alertname: WeftRedisFull, eval_time: 9m, exp_alerts: []}
+      - {alertname: WeftRedisFull, eval_time: 10m, exp_alerts: []}
+      - alertname: WeftRedisFull
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: weft-eu}
+            exp_annotations:
+              summary: "The Redis databases of weft-eu are full and refuse writes"
+              runbook_url: docs/operations/runbook.md#weftredisfull
+      - {alertname: WeftRedisFull, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_resp_used_bytes{job="weft-eu", instance="a"}'
+        values: 80x9 81x20
+      - series: 'weft_resp_max_bytes{job="weft-eu", instance="a"}'
+        values: 100x30
+      - series: 'weft_resp_used_bytes{job="weft-eu", instance="unlimited"}'
+        values: 80x30
+      - series: 'weft_resp_max_bytes{job="weft-eu", instance="unlimited"}'
+        values: 0x30
+      - series: 'weft_resp_evicted_keys_total{job="weft-eu", instance="a"}'
+        values: 0x19 1x10
+    alert_rule_test:
+      - {alertname: WeftRedisNearlyFull, eval_time: 9m, exp_alerts: []}
+      - {alertname: WeftRedisNearlyFull, eval_time: 14m, exp_alerts: []}
+      - alertname: WeftRedisNearlyFull
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu}
+            exp_annotations:
+              summary: "The Redis databases of weft-eu are nearly full"
+              runbook_url: docs/operations/runbook.md#weftredisnearlyfull
+      - {alertname: WeftRedisNearlyFull, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_findings{job="weft-eu", instance="a", code="voter_missing", level="warning"}'
+        values: _x10 1x9 stale
+      - series: 'weft_findings{job="weft-eu", instance="a", code="clock_skew", level="warning"}'
+        values: 1x30
+    alert_rule_test:
+      - {alertname: WeftStrongVoterMissing, eval_time: 9m, exp_alerts: []}
+      - {alertname: WeftStrongVoterMissing, eval_time: 14m, exp_alerts: []}
+      - alertname: WeftStrongVoterMissing
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu}
+            exp_annotations:
+              summary: "The strong group of weft-eu is missing a voter"
+              runbook_url: docs/operations/runbook.md#weftstrongvotermissing
+      - {alertname: WeftStrongVoterMissing, eval_time: 20m, exp_alerts: []}
+
+  # The member list drops a dead peer after an hour, while the horizon still excludes it.
+  - interval: 1m
+    input_series:
+      - series: 'weft_findings{job="weft-eu", instance="a", code="member_down", level="warning"}'
+        values: 1x119 stale
+      - series: 'weft_members_by_state{job="weft-eu", instance="a", state="down"}'
+        values: 1x59 0x70
+      - series: 'weft_health{job="weft-eu", instance="a"}'
+        values: 1x119 0x10
+    alert_rule_test:
+      - alertname: WeftMemberDown
+        eval_time: 119m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu}
+            exp_annotations:
+              summary: "Members down in weft-eu: 1"
+              runbook_url: docs/operations/runbook.md#weftmemberdown
+      - {alertname: WeftMemberDown, eval_time: 120m, exp_alerts: []}
+
+  # A forgotten member stays listed while another finding degrades health.
+  - interval: 1m
+    input_series:
+      - series: 'weft_findings{job="weft-eu", instance="a", code="member_down", level="warning"}'
+        values: 1x9 stale
+      - series: 'weft_findings{job="weft-eu", instance="a", code="clock_skew", level="warning"}'
+        values: 1x30
+      - series: 'weft_members_by_state{job="weft-eu", instance="a", state="down"}'
+        values: 1x30
+      - series: 'weft_health{job="weft-eu", instance="a"}'
+        values: 1x30
+    alert_rule_test:
+      - alertname: WeftMemberDown
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu}
+            exp_annotations:
+              summary: "Members down in weft-eu: 1"
+              runbook_url: docs/operations/runbook.md#weftmemberdown
+      - {alertname: WeftMemberDown, eval_time: 10m, exp_alerts: []}

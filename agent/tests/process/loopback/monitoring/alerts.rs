@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::prometheus::Prometheus;
-use super::{ROOT, items, read, read_yaml, selectors, text};
+use super::{ROOT, is_built, items, read, read_yaml, selectors, text};
 
 const RUNBOOK: &str = "docs/operations/runbook.md";
 
@@ -20,11 +20,7 @@ pub(super) fn unexported_selectors(prometheus: &Prometheus) -> Vec<String> {
     for rule in rules(&read_yaml("alerts.yml")) {
         let selectors = selectors(text(&rule["expr"]));
         assert!(!selectors.is_empty(), "{} uses no metric of Weft", rule["alert"]);
-        let is_built = |name: &&str| {
-            (cfg!(feature = "strong") || !name.starts_with("weft_strong_"))
-                && (cfg!(feature = "brokers") || !name.starts_with("weft_sink_"))
-        };
-        let built = selectors.into_iter().filter(is_built);
+        let built = selectors.into_iter().filter(|selector| is_built(selector));
         unexported.extend(built.filter(|one| prometheus.series(one).is_empty()).map(str::to_owned));
     }
     unexported

@@ -91,6 +91,13 @@ fn text(value: &Value) -> &str {
     value.as_str().expect("a string")
 }
 
+/// Returns whether the agent has the cargo feature that exports the series of `selector`.
+fn is_built(selector: &str) -> bool {
+    let needs_strong = selector.starts_with("weft_strong_") || selector.contains("voter_missing");
+    (cfg!(feature = "strong") || !needs_strong)
+        && (cfg!(feature = "brokers") || !selector.starts_with("weft_sink_"))
+}
+
 /// Returns the selectors of Weft's metrics in a PromQL expression, with their label matchers.
 fn selectors(mut expression: &str) -> Vec<&str> {
     let mut selectors = Vec::new();
