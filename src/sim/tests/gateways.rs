@@ -22,7 +22,8 @@ struct World {
 
 impl World {
     fn new(bug: Bug, is_injected: bool) -> Self {
-        let (bugs, directory) = (Bugs::of(&[(bug, is_injected)]), tempfile::tempdir().unwrap());
+        let (bugs, directory) =
+            (Bugs::of(&[(bug, is_injected)]), tempfile::tempdir().expect("a directory"));
         Self { sim: Sim::new(1), bugs, directory }
     }
 
@@ -41,7 +42,7 @@ impl World {
         let mut builder =
             others.iter().fold(builder, link).directory(self.directory.path().join(mesh.name()));
         builder.bugs = self.bugs;
-        let gateway = self.sim.block_on(builder.start()).unwrap();
+        let gateway = self.sim.block_on(builder.start()).expect("valid settings");
         self.sim.run_for(25 * SECOND);
         gateway
     }
@@ -52,8 +53,8 @@ impl World {
     }
 
     fn is_applied(&mut self, writer: &Mesh) -> bool {
-        let regions = self.sim.block_on(writer.regions()).unwrap();
-        writer.invalidate("users", "ann").try_now().unwrap();
+        let regions = self.sim.block_on(writer.regions()).expect("a running peer");
+        writer.invalidate("users", "ann").try_now().expect("room in the queue");
         self.sim.block_on(regions.wait(Stage::Applied).timeout(10 * SECOND)).is_ok()
     }
 }

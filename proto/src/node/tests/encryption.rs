@@ -66,20 +66,16 @@ fn encrypted_mesh_converges_under_loss_and_restart() {
 fn copies_that_skip_counters_share_no_nonce_and_stay_members() {
     let counters = |random| {
         let mut net = encrypted_mesh(23, 3);
-        net.peer_mut(0).node.skip_counters(random);
+        net.node(0).skip_counters(random);
         net.capture = Some(Vec::new());
         publish(&mut net, 0, 10);
         net.run_for(5 * SECOND);
         assert!(net.converged() && net.all_agree_on_members());
         let config = net.peer(0).node.config();
         let headers = net.capture.iter().flatten().map(|sent| {
-            crate::wire::packet::Header::decode(
-                &sent.bytes,
-                config.wire_version,
-                config.cluster.tag(),
-            )
-            .unwrap()
-            .0
+            crate::wire::packet::Header::decode(&sent.2, config.wire_version, config.cluster.tag())
+                .unwrap()
+                .0
         });
         std::collections::BTreeSet::from_iter(
             headers.filter(|it| it.sender == config.sender).map(|it| it.counter),

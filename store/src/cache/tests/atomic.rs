@@ -44,7 +44,7 @@ async fn group_is_refused_whole() {
     store.state().is_down = true;
     queue(&users, &[("a", "1"), ("b", "1")]).await;
     let group = ["c", "d"].map(|key| (key, Some("1".to_owned())));
-    users.put_many(group, None).await.expect_err("the queue is full");
+    users.put_many(group).await.expect_err("the queue is full");
     store.state().is_down = false;
     drain(&users).await;
     assert_eq!(stored(&store, "abcd").await, "1 1 - -");
