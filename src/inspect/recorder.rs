@@ -92,7 +92,9 @@ impl Recorder {
         rules: &HealthRules,
     ) -> Vec<String> {
         let since = |samples: usize| {
-            self.operations.iter().nth_back(samples - 1).map_or(*totals, |then| totals.since(then))
+            let then = self.operations.iter().nth_back(samples - 1);
+            let stats = then.map_or(*totals, |then| totals.since(then));
+            OperationStats { timed_out: stats.timed_out - stats.impatient, ..stats }
         };
         let (recent, latest, mut rules) = (since(SAMPLES_MAX), since(2), *rules);
         if recent.timed_out + recent.failed < BAD_WAITS_MIN

@@ -510,7 +510,12 @@ impl<'a> WaitSlot<'a> {
                 stats.met += 1;
                 stats.waited += self.mesh.runtime().since(self.start);
             }
-            Err(OperationError::TimedOut(_)) => stats.timed_out += 1,
+            Err(OperationError::TimedOut(_)) => {
+                /// A working link can take this long to report a stage.
+                const PATIENCE_MIN: Duration = Duration::from_millis(900);
+                stats.timed_out += 1;
+                stats.impatient += u64::from(self.mesh.runtime().since(self.start) < PATIENCE_MIN);
+            }
             Err(_) => stats.failed += 1,
         }
     }

@@ -18,6 +18,8 @@ pub struct OperationStats {
     pub abandoned: u64,
     /// The total duration of all successful waits.
     pub waited: Duration,
+    /// The part of `timed_out` whose timeouts were too short to say anything about the links.
+    pub(crate) impatient: u64,
 }
 
 /// Thresholds that [`OperationStats::problems`] and [`Mesh::health`](crate::Mesh::health) check.
@@ -78,6 +80,7 @@ impl OperationStats {
             failed: self.failed.saturating_sub(earlier.failed),
             abandoned: self.abandoned.saturating_sub(earlier.abandoned),
             waited: self.waited.saturating_sub(earlier.waited),
+            impatient: self.impatient.saturating_sub(earlier.impatient),
         }
     }
 
@@ -114,6 +117,7 @@ mod tests {
             timed_out: 3,
             failed: 2,
             abandoned: 50,
+            impatient: 0,
             waited,
         };
         assert_eq!((healthy.success_rate(), healthy.mean_latency()), (0.95, seconds(5)));

@@ -66,9 +66,13 @@ impl Layer {
         Ok(())
     }
 
-    /// Warns if a comma has split what was probably meant as one item.
+    /// Warns if a value was probably meant to be split differently.
     pub(super) fn check_split(&mut self, items: &[String], origin: &SettingSource) {
-        let warning = super::replicated::comma_warning(items);
+        let warning = super::replicated::comma_warning(items).or_else(|| {
+            let is_foreign = |item: &String| item.starts_with("[\"") || item.contains(';');
+            let advice = "brackets, quotes and semicolons are read as part of an item; write a,b";
+            items.iter().any(is_foreign).then(|| advice.to_owned())
+        });
         self.warnings.extend(warning.map(|text| format!("{origin}: {text}")));
     }
 

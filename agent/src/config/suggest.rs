@@ -12,7 +12,8 @@ pub(super) fn hint(key: &str) -> String {
     let known = || settings::all().filter(|setting| !setting.is_secret);
     let names = known().chain(settings::ALIASES).map(|setting| setting.key);
     let primary = |name| settings::from_key(name).and_then(|it| it.renamed_to).unwrap_or(name);
-    match closest(&typed, names.chain([SINK])).map(primary) {
+    let of_redis = known().map(|it| it.key).find(|key| key.strip_prefix("resp-") == Some(&typed));
+    match of_redis.or_else(|| closest(&typed, names.chain([SINK])).map(primary)) {
         Some(name) => format!("did you mean \"{name}\"?"),
         None => format!(
             "known keys: {}",

@@ -62,11 +62,11 @@ fn file_errors_name_file_line_and_key() {
             "weft.toml:2: unknown key \"bnd\"; did you mean \"bind\"?",
         ),
         ("\n\nseeds = []", "weft.toml:3: unknown key \"seeds\"; did you mean \"seed\"?"),
-        ("bind = 7946", "weft.toml:1: bind must be a string, not an integer"),
-        ("seed = 1", "weft.toml:1: seed must be an array of strings, not an integer"),
+        ("bind = 1.5", "weft.toml:1: bind must be a string, not a float"),
+        ("seed = 1.5", "weft.toml:1: seed must be an array of strings, not a float"),
         (
-            "seed = [\"a:1\", 2]",
-            "weft.toml:1: seed must be an array of strings only, not an integer",
+            "seed = [\"a:1\", 2.5]",
+            "weft.toml:1: seed must be an array of strings only, not a float",
         ),
         ("insecure = \"yes\"", "weft.toml:1: insecure must be true or false, not a string"),
         (
@@ -98,7 +98,7 @@ fn file_errors_name_file_line_and_key() {
     }
     // The rest of these messages comes from the modules that parse the values.
     for (text, parts) in [
-        ("seed = [\"peer\"]", ["\"peer\"", "port"]),
+        ("seed = [\"peer:\"]", ["\"peer:\"", "port"]),
         ("log-format = \"xml\"", ["\"xml\"", "json"]),
         ("log = \"loud=\"", ["\"loud=\"", "TARGET=LEVEL"]),
     ] {
@@ -292,7 +292,10 @@ fn resp_databases_are_replicated_once_with_their_codec() {
 #[test]
 fn resp_errors_give_the_remedy() {
     for (text, expected) in [
-        ("resp-maxmemory = \"1GiB\"", "set --replicated-limit 1024MiB on every replica"),
+        (
+            "resp-maxmemory = \"1GiB\"\nreplicated-limit = \"256MiB\"",
+            "set --replicated-limit 1024MiB on every replica",
+        ),
         ("resp-maxmemory-policy = \"allkeys-lfu\"", "use noeviction, allkeys-lru or volatile-lru"),
         ("resp-max-clients = 0", "at least 1"),
         ("resp-script-timeout = \"0s\"", "at least 1ms"),
@@ -451,6 +454,9 @@ fn forms_of_other_servers_are_accepted_or_explained() {
             "seed = 'a,192.0.2.1,[::1],7947'",
             r#"["a:7946", "192.0.2.1:7946", "[::1]:7946", "127.0.0.1:7947"]"#,
         ),
+        ("replicated = 'a;b'", "write a,b"),
+        (r#"replicated = '["a","b"]'"#, "write a,b"),
+        ("maxmemory = '1gb'", r#"did you mean "resp-maxmemory""#),
         ("seed = 'a:1 b:2'", "separated by commas"),
         ("resp = 1\nresp-maxmemory = 104857600", r#"resp-maxmemory = "100MiB""#),
         ("resp = 1\nresp-maxmemory = 512", "such as 512MiB"),

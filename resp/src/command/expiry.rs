@@ -90,9 +90,10 @@ fn expire(
 }
 
 fn ttl(cx: &mut Context<'_>, args: &[&[u8]], format: TimeFormat) -> Result<(), Error> {
+    let exists = cx.keys.probe(args[1]);
     cx.reply.integer(match cx.keys.expires_at(args[1]) {
         Some(deadline) => format.express(deadline, cx.keys.now_ms()),
-        None if cx.keys.contains(args[1]) => -1,
+        None if exists => -1,
         None => -2,
     });
     Ok(())

@@ -186,6 +186,13 @@ impl Engine {
         }
     }
 
+    /// Returns the settings that apply to this agent's writes, which are those of its leader.
+    pub(super) fn leader_config(&self) -> &Config {
+        let mut others = self.agreement.others.values();
+        let leader = others.find(|other| self.election.followed() == Some(other.member));
+        leader.map_or(&self.config, |leader| &leader.config)
+    }
+
     pub(super) fn follows_release(&self) -> bool {
         self.agreement.released.values().any(|&member| self.election.followed() == Some(member))
     }

@@ -310,11 +310,11 @@ impl Engine {
 
     /// Returns the error for writes while too few agents follow this one.
     pub(super) fn write_refusal(&self) -> Option<Error> {
-        self.lacks_replicas().then_some(Error::fixed(Refusal::NoReplicas.text()))
+        self.lacks_replicas(self.config.min_replicas_to_write)
+            .then_some(Error::fixed(Refusal::NoReplicas.text()))
     }
 
-    pub(super) fn lacks_replicas(&self) -> bool {
-        let wanted = self.config.min_replicas_to_write;
+    pub(super) fn lacks_replicas(&self, wanted: usize) -> bool {
         wanted > 0 && self.election.expected_followers() < wanted
     }
 }

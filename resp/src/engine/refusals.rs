@@ -76,11 +76,12 @@ impl Engine {
                 ("redis_full", text)
             }
             Refusal::NoReplicas => {
-                (is_serving && self.lacks_replicas()).then_some(())?;
+                let wanted = self.leader_config().min_replicas_to_write;
+                (is_serving && self.lacks_replicas(wanted)).then_some(())?;
                 let text = format!(
                     "Redis writes get -NOREPLICAS: they need {} more than the leader; start or \
                      reconnect agents, or lower --resp-min-replicas",
-                    match config.min_replicas_to_write {
+                    match wanted {
                         1 => "one agent".to_owned(),
                         count => format!("{count} agents"),
                     }

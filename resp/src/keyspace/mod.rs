@@ -425,8 +425,18 @@ impl Keyspace {
 
     /// Like [`live`](Self::live), but counts as a use of the key.
     fn access(&self, key: &[u8]) -> Option<&Record> {
-        let record = self.live(key);
+        let record = self.look_up(key);
         record.filter(|_| self.marks_access).inspect(|record| self.note_access(record));
+        record
+    }
+
+    /// Like [`contains`](Self::contains), but counts as a hit or miss.
+    pub(crate) fn probe(&self, key: &[u8]) -> bool {
+        self.look_up(key).is_some()
+    }
+
+    fn look_up(&self, key: &[u8]) -> Option<&Record> {
+        let record = self.live(key);
         let counter = if record.is_some() { &self.counters.hits } else { &self.counters.misses };
         let counter = &counter[self.selected];
         counter.set(counter.get() + u64::from(self.counts_lookups));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Inner;
 use crate::inspect::{Annotation, LinkSummary, Summary, broker_role};
+use crate::region::RegionStatus;
 use crate::view::{Finding, Severity};
 
 impl Inner {
@@ -32,6 +33,19 @@ impl Inner {
         for name in &status.unlike {
             let message = format!("gateway {name} forwards different namespaces than this peer");
             warn("gateway", message, "give all gateways of a region the same `carry` setting");
+        }
+        for RegionStatus { region, carries_others, is_paused, .. } in &status.regions {
+            if *carries_others {
+                let message = format!(
+                    "region {region} carries other namespaces, so only the common ones are forwarded"
+                );
+                warn("gateway", message, "give the gateways of both regions the same --carry");
+            }
+            if *is_paused {
+                let message = format!("imports from region {region} are paused");
+                let region = crate::text::shell_word(region);
+                warn("gateway", message, &format!("run `weft link resume {region}`"));
+            }
         }
         for link in status.regions.iter().filter(|link| link.connections == 0) {
             let cause = link.trouble.as_ref().map_or_else(String::new, |text| format!(": {text}"));

@@ -179,3 +179,16 @@ fn description_names_the_region_that_wrote_a_pushed_value() {
         assert_eq!(writers(), [region; 2].map(|it| Some(it.to_owned())));
     }
 }
+
+#[test]
+fn paused_link_is_reported_until_it_resumes() {
+    let mut world = World::new(Bug::GatewayForgets, false);
+    let [eu, us] = ["eu", "us"].map(|name| world.start(name).1);
+    let _gateways = [world.link(&eu, &["us"]), world.link(&us, &["eu"])];
+    let regions = world.sim.block_on(us.regions()).unwrap();
+    for is_paused in [true, false] {
+        world.sim.block_on(regions.pause("eu", is_paused)).unwrap();
+        world.sim.run_for(2 * SECOND);
+        assert_eq!(format!("{:?}", us.health()).contains("weft link resume eu"), is_paused);
+    }
+}

@@ -278,7 +278,14 @@ impl Discovery {
             });
             format!("the strong group has not formed; {remedy}")
         } else if expected.len() * 2 >= count {
-            format!("no majority of the voters is reachable; {}", remedy("start or reconnect them"))
+            let is_emptied = expected.iter().any(|&(name, _)| self.is_reachable(name, None, cx));
+            let remedy = remedy(if is_emptied {
+                "some run without their data, so restore their directories or run `weft strong \
+                 recover`"
+            } else {
+                "start or reconnect them"
+            });
+            format!("no majority of the voters is reachable; {remedy}")
         } else if self.leader(cx.now).is_none() {
             self.explain_missing_leader(cx).to_owned()
         } else {

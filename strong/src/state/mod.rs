@@ -224,7 +224,7 @@ impl State {
             && result.succeeded
         {
             crate::lifetimes::answer(&txn.then, &mut result.results, |key| {
-                Some(self.tracker.timers.get(&RowKey::Value(key.clone()))?.saturating_sub(now))
+                Some(self.values.deadline(key)?.saturating_sub(now))
             });
         }
     }

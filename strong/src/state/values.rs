@@ -47,6 +47,11 @@ impl Values {
         self.get(key)?.ttl().map(|(_, set_at)| set_at)
     }
 
+    pub(super) fn deadline(&self, key: &Key) -> Option<Duration> {
+        let item = self.get(key)?;
+        item.ttl().map(|_| Duration::from_nanos(item.deadline_ns()))
+    }
+
     pub(super) fn expire(&mut self, key: &Key, tracker: &mut Tracker) {
         if let Some(old) = self.0.take(&key.0[..]) {
             self.commit(Originals::from([(key.clone(), Some(old))]), tracker);

@@ -34,6 +34,7 @@ async fn forwarded_namespace_mismatch_is_reported() {
         [&eu_gateway, &us_gateway].iter().all(|gateway| gateway.status().regions[0].carries_others)
     })
     .await;
+    assert!(format!("{:?}", us.meshes[0].health()).contains("the same --carry"));
     let eu_regions = eu.meshes[0].regions().await.expect("open regions");
     let result =
         eu_regions.wait(Stage::Imported).in_regions(["us"]).timeout(Duration::from_secs(1)).await;

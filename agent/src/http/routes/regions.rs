@@ -65,8 +65,12 @@ fn check_linked(regions: &Regions, region: &str) -> Result<(), ApiError> {
 /// Without a live gateway the regions are unknown, so any target is accepted and the records are
 /// forwarded later.
 pub(super) async fn check_targets(admin: &Admin, targets: &[String]) -> Result<(), ApiError> {
+    const TARGETS_MAX: usize = 1_024;
     if targets.is_empty() {
         return Ok(());
+    }
+    if targets.len() > TARGETS_MAX {
+        return Err(ApiError::bad_request(format!("too many regions: name at most {TARGETS_MAX}")));
     }
     let regions = regions(admin).await?;
     if regions.names().is_empty() {

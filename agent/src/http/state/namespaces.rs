@@ -158,7 +158,7 @@ impl Namespaces {
         let replica = builder.open().await.map_err(|problem| {
             error!(namespace = name, %problem, "cannot open replicated namespace");
             let is_file = matches!(problem, weft::ReplicatedError::Snapshot { .. });
-            let remedy = if is_file { "; replace the file or move it away" } else { "" };
+            let remedy = if is_file { "; restore the settings that wrote it, or replace the file or move it away" } else { "" };
             let text = format!("cannot open replicated namespace {name}: {problem}{remedy}; then restart this agent");
             let code = if is_file { "snapshot_unreadable" } else { "replica_unavailable" };
             Finding::from_warning(code, Severity::Critical, &text)

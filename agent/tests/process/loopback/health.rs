@@ -155,7 +155,11 @@ fn health_is_unhealthy_while_operations_violate_the_configured_rules() {
 
     std::fs::write(&file, "").unwrap();
     assert_eq!(weft_at(agent.http(), &["reload"]).1, "applied: health-min-success-rate\n");
-    assert_eq!(agent.health()["status"], "healthy", "one timeout is not a failure of the mesh");
+    for _ in 0..12 {
+        agent.request("POST", "/v1/operations", &wait.to_string()).unwrap();
+    }
+    assert_eq!(agent.health()["status"], "healthy", "short timeouts are no failure of the mesh");
+    let wait = json!({"wait": {"stage": "applied", "regions": ["mars"], "timeout_ms": 1_000}});
     assert_eq!(operations("")["problems"], json!(["success rate is 0.0%"]));
     wait_until("repeated timeouts make the agent unhealthy", TIMEOUT, || {
         agent.request("POST", "/v1/operations", &wait.to_string()).unwrap();

@@ -19,7 +19,7 @@ const OBJECT_HELP: [&str; 5] = [
 ];
 
 pub(super) fn exists(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    cx.reply.integer(args[1..].iter().filter(|key| cx.keys.contains(key)).count());
+    cx.reply.integer(args[1..].iter().filter(|key| cx.keys.probe(key)).count());
     Ok(())
 }
 
@@ -31,6 +31,7 @@ pub(super) fn touch(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) fn kind(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    cx.keys.probe(args[1]);
     cx.reply.status(cx.keys.kind(args[1]).map_or("none", Kind::name));
     Ok(())
 }

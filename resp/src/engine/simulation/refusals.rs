@@ -71,3 +71,16 @@ fn leader_whose_command_thread_hangs_is_reported_by_its_follower() {
     cluster.run_for(seconds(10));
     assert_state(&mut cluster, "SET k v", None);
 }
+
+#[test]
+fn missing_replicas_are_judged_by_the_setting_of_the_leader() {
+    for (leader, follower) in [(0, 5), (5, 0)] {
+        let mut settings = Settings::default();
+        settings.config.min_replicas_to_write = leader;
+        let mut cluster = Cluster::new(1, 1, settings);
+        cluster.settings.config.min_replicas_to_write = follower;
+        cluster.start(1);
+        let refusal = (leader > 0).then_some(("NOREPLICAS", "redis_no_replicas"));
+        assert_state(&mut cluster, "SET k v", refusal);
+    }
+}

@@ -21,7 +21,7 @@ fn views_show_used_databases_with_their_hits_and_the_shared_limit() {
     );
     let mut client = connect(&agent);
     let script =
-        "SELECT 10;HSET h a 1 b 2;SELECT 2;SETRANGE k 500000 x;STRLEN k;STRLEN k;STRLEN k;GET x";
+        "SELECT 10;HSET h a 1 b 2;SELECT 2;SETRANGE k 500000 x;EXISTS k;TTL k;TYPE k;GET x";
     script.split(';').for_each(|command| run(&mut client, command));
     let used: u64 = run::<redis::InfoDict>(&mut client, "INFO").get("used_memory").unwrap();
     let document = fleet(&agent);
