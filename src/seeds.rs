@@ -578,7 +578,8 @@ mod tests {
         let mut warnings = Vec::new();
         parse_lines(Path::new("f"), "# none\n", &mut warnings);
         parse_lines(Path::new("f"), &"0b".repeat(32), &mut warnings);
-        let hidden = "f:1: the seed is not valid: the port is missing";
+        let hidden = "f:1: the seed is not valid: the port is missing, and only a name with a dot can \
+                      omit it here";
         assert_eq!(warnings, ["seed file f contains no seeds", hidden]);
     }
 

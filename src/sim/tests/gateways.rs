@@ -103,27 +103,29 @@ fn gateway_that_restarts_behind_a_partition_withholds_applied() {
 fn gateway_with_a_slow_clock_flushes_for_a_writer_that_it_never_met() {
     let cached = |has_bug| {
         let mut world = World::new(Bug::TrustsCursorTime, has_bug);
-        let [(_, eu), (_, us), _] = ["eu", "us", "us-app"].map(|name| world.start(name));
-        let [gateway, _other] = [world.link(&eu, &["us"]), world.link(&us, &["eu"])];
+        let [(first, eu), (_, us), _] = ["eu", "us", "us-app"].map(|name| world.start(name));
+        let gateway = world.link(&eu, &["us"]);
+        let (cursor_at, _other) = (world.sim.now(), world.link(&us, &["eu"]));
         let users = us.cache::<u8>("users").unwrap();
         assert!(world.is_applied(&eu));
         assert!(users.reserve("bob").fill(1));
         world.sim.run_for(2 * SECOND);
         drop(gateway);
-        let stopped_at = world.sim.now();
         let (peer, writer) = world.start("eu-job");
         world.sim.run_for(3 * SECOND);
         writer.invalidate("users", "bob").try_now().unwrap();
         world.stop(peer);
-        world.sim.run_for(300 * SECOND);
-        let behind = world.sim.now() - stopped_at + 6 * SECOND;
+        world.stop(first);
+        world.sim.run_for(30 * SECOND);
+        let behind = world.sim.now() - cursor_at + 6 * SECOND;
         let builder = Mesh::builder("shop").region("eu").separate_regions();
         let options = crate::sim::StartOptions {
             calendar_wrong: (behind, true),
-            seeds: Some(vec![0]),
+            seeds: Some(Vec::new()),
             ..crate::sim::StartOptions::new("eu-slow")
         };
         let peer = world.sim.start_from(builder, options);
+        world.sim.run_for(3 * SECOND);
         let successor = world.sim.mesh(peer);
         let _gateway = world.link(&successor, &["us"]);
         users.get("bob")
