@@ -9,7 +9,7 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use weft::Mesh;
+//! use weft::{EntryOptions, Mesh};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -26,7 +26,7 @@
 //! // Begin a write before changing the database. Finishing it stores the new value here and
 //! // invalidates the key on every other peer.
 //! let write = users.begin_write("42").await?;
-//! write.insert("Ada Lovelace".to_owned());
+//! write.commit("Ada Lovelace".to_owned(), &EntryOptions::new()).await?;
 //! assert_eq!(users.get("42").as_deref(), Some("Ada Lovelace"));
 //!
 //! users.invalidate("42").await?;
@@ -83,8 +83,9 @@
 
 pub mod broker;
 mod bugs;
-mod cache;
+pub mod cache;
 mod channel;
+pub mod codec;
 mod compat;
 mod directory;
 pub mod extension;
@@ -93,22 +94,24 @@ pub mod file;
 #[doc(hidden)]
 pub mod hostile;
 pub mod inspect;
+pub mod invalidation;
 mod key_trace;
-mod loading;
+pub mod loading;
 mod log;
 mod mailbox;
-mod mesh;
+pub mod mesh;
 mod net;
 mod ops;
 mod peer;
 pub mod presets;
 mod publish;
 #[cfg(feature = "regions")]
-mod region;
+pub mod region;
 mod region_traffic;
 mod registry;
-mod replicated;
+pub mod replicated;
 mod reserved;
+mod root_aliases;
 mod rpc;
 mod run;
 pub mod runtime;
@@ -117,6 +120,7 @@ mod seeds;
 pub mod sim;
 mod snapshot;
 mod station;
+pub mod status;
 #[cfg(feature = "strong")]
 pub mod strong;
 #[doc(hidden)]
@@ -124,68 +128,24 @@ pub mod text;
 mod trace;
 mod types;
 mod view;
-mod watch;
+pub mod watch;
 
-pub use weft_cache::{
-    CacheStats, DynamicTtl, Entry, HotTtl, InvalidPattern, Removal, RemovalCause, Version,
-};
-pub use weft_proto::clock::vector::{ParseClockError, VectorClock};
-pub use weft_proto::time::Times;
-pub use weft_proto::wire::note::Priority;
-
+#[doc(inline)]
 pub use crate::cache::{
-    Answer, BeginGroupWrite, BeginWrite, Cache, CacheBuilder, CoherenceState, Description,
-    Explanation, GroupWrite, Load, Loaded, Plan, ReplicationStrategy, Reservation, Reservations,
-    RestoreError, Restored, Scan, Stale, Transaction, TransactionError, Unconfirmed, Versioned,
-    WeakCache, Write, WriteError, WriteFacts, Written,
+    Answer, Cache, CacheBuilder, CacheError, CacheStats, EntryOptions, Load, LoadError, Write,
+    WriteError,
 };
+#[doc(inline)]
+pub use crate::codec::{Codec, Raw};
+#[doc(inline)]
+pub use crate::invalidation::{ConsistencyToken, Invalidate, PublishError};
+#[doc(inline)]
+pub use crate::loading::{FetchError, LoadingCache};
+#[doc(inline)]
+pub use crate::mesh::{Key, Mesh, MeshBuilder, StartError};
+#[doc(inline)]
+pub use crate::replicated::Replicated;
 #[doc(hidden)]
-#[expect(deprecated, reason = "re-exports the deprecated names")]
-pub use crate::compat::{
-    BootTime, Held, HeldBuilder, HeldError, HeldFigures, HeldMaps, HeldMeta, HeldState, HeldWrite,
-    Keep, Token,
-};
-pub use crate::loading::{FetchError, Loader, LoadingBuilder, LoadingCache, WeakLoadingCache};
-pub use crate::mailbox::{AckEvent, AckEvents};
-pub use crate::mesh::{
-    AdvertiseError, BindError, BrokerStatus, DEFAULT_PORT, Family, Finding, Flushes, Gate, Health,
-    HealthReport, HealthRules, HorizonPolicy, HorizonStatus, InvalidFact, InvalidHealthRules,
-    InvalidName, InvalidSeed, Key, KeyError, KeyId, KeyRefusal, KeysError, LeaveReport, Member,
-    MemberState, Mesh, MeshBuilder, MetricKind, Metrics, Multicast, MulticastError,
-    MulticastStatus, OperationStats, QUEUE_RECORDS_DEFAULT, ReplicatedMetrics,
-    SOCKET_BUFFER_DEFAULT, Sample, SeedSpec, Severity, SocketStatus, StartError, Status,
-    StreamState, StreamStatus, Suite, Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
-};
-#[doc(hidden)]
-pub use crate::net::is_signal_ignored;
-pub use crate::ops::{Ack, AckError, Acked, Acks, Invalidate, Lease, LeaseCall, Message, Missing};
-pub use crate::publish::{EntryOptions, Publishing};
-#[cfg(feature = "regions")]
-pub use crate::region::{
-    FederatedKey, Gateway, GatewayBuilder, GatewayError, GatewayStatus, InvalidFederatedKey,
-    InvalidStage, KnownRegion, Operation, OperationError, Progress, RegionHorizon, RegionStatus,
-    Regions, Stage, Wait,
-};
-pub use crate::region_traffic::RegionTraffic;
-pub use crate::registry::KeyRequest;
-pub use crate::replicated::{
-    Pages, Past, RecordId, Replicated, ReplicatedBuilder, ReplicatedError, ReplicatedMaps,
-    ReplicatedMeta, ReplicatedState, ReplicatedWrite, Sibling, Snapshot, check_join, resolvers,
-};
-#[doc(hidden)]
-pub use crate::snapshot::atomic_file::{
-    remove_abandoned as remove_abandoned_files, replace as replace_file,
-};
-#[cfg(feature = "json")]
-pub use crate::types::Json;
-#[cfg(feature = "postcard")]
-pub use crate::types::Postcard;
-pub use crate::types::{
-    Behind, CacheError, Codec, CodecError, ConsistencyToken, Digest, FailureDetector, Figure,
-    InvalidScope, InvalidToken, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy,
-    PolicyError, PublishError, Raw, Scope, Tier,
-};
-pub use crate::watch::{
-    Applied, AppliedBatch, AppliedRun, BatchWatch, Cursor, FlushCause, Flushed, FlushedNamespace,
-    InvalidCursor, InvalidTopic, RecordKind, Watch, WatchBatch, WatchEvent, WatchFilter,
-};
+pub use crate::root_aliases::*;
+#[doc(inline)]
+pub use crate::watch::{Watch, WatchEvent, WatchFilter};

@@ -1,4 +1,12 @@
 //! Ready-made configurations for processes on one host.
+//!
+//! ```no_run
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let mesh = weft::presets::local_mesh("shop").await?;
+//! let users = mesh.cache::<String>("users")?;
+//! # Ok(()) }
+//! ```
 
 use std::net::{Ipv4Addr, SocketAddr};
 

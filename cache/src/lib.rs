@@ -3,11 +3,11 @@
 //! This crate is an internal building block of the `weft-mesh` package, and its interface changes
 //! as that package requires. Applications should use `weft::Cache` instead.
 //!
-//! A [`Store`] caches the values of one namespace. It is bounded by entry count and optionally by
+//! A `Store` caches the values of one namespace. It is bounded by entry count and optionally by
 //! weight. Reads are lock-free, and a write locks one shard. Keys are byte strings that the caller
 //! has already hashed. The crate has no networking and needs no async runtime.
 //!
-//! A load takes a [`Ticket`] before it reads its source. If the key is invalidated before the load
+//! A load takes a `Ticket` before it reads its source. If the key is invalidated before the load
 //! finishes, the store rejects the value, so a slow load cannot reinsert stale data. This check is
 //! called the *fence*.
 //!
@@ -39,6 +39,7 @@ mod counters;
 mod entry;
 mod error;
 mod fence;
+#[doc(hidden)]
 pub mod flight;
 mod ghost;
 mod horizon;
@@ -54,26 +55,42 @@ mod shard;
 mod stats;
 mod store;
 #[cfg(not(feature = "interleaved"))]
+#[doc(hidden)]
 pub mod sync;
 #[cfg(feature = "interleaved")]
 #[path = "interleaved.rs"]
+#[doc(hidden)]
 pub mod sync;
 
+#[doc(hidden)]
 pub use adaptive::{AdaptiveTtl, DynamicTtl, HotTtl};
+#[doc(hidden)]
 pub use clock::TimeSource;
+#[doc(hidden)]
 pub use entry::{Entry, EntryMeta, TAGS_MAX, Version};
+#[doc(hidden)]
 pub use error::NotStored;
+#[doc(hidden)]
 pub use fence::Ticket;
+#[doc(hidden)]
 pub use horizon::{BootTime, Horizon};
+#[doc(hidden)]
 pub use lease::{LEASES_MAX, LeaseRefused, is_lease};
+#[doc(hidden)]
 pub use pattern::{InvalidPattern, Pattern};
+#[doc(hidden)]
 pub use policy::{KeyPolicy, Times};
+#[doc(hidden)]
 pub use raw::NoMemory;
 #[doc(hidden)]
 pub use raw::prefetch;
+#[doc(hidden)]
 pub use removal::{Removal, RemovalCause};
+#[doc(hidden)]
 pub use settings::{CAPACITY_MAX, Settings, is_foreign};
+#[doc(hidden)]
 pub use stats::CacheStats;
+#[doc(hidden)]
 pub use store::{Change, Condition, Held, KeyRemoval, NotCommitted, Replacement, Store};
 
 #[cfg(not(feature = "interleaved"))]

@@ -4,7 +4,7 @@
 //! as that package requires. Applications should use `weft::Mesh` instead.
 //!
 //! The crate is *sans-I/O* and deterministic: it opens no socket, reads no clock and starts no
-//! thread. A *driver* passes packets, the time and a random seed to a [`Node`](node::Node), and
+//! thread. A *driver* passes packets, the time and a random seed to a `Node`, and
 //! polls it for packets to send, events and the next deadline. The network loop and the simulator
 //! drive the same code.
 //!
@@ -21,38 +21,56 @@
 //!
 //! | Module | Responsibility |
 //! | --- | --- |
-//! | [`node`], [`event`] | The complete state machine of a peer, and its outputs |
-//! | [`wire`] | Packet encoding and encryption |
-//! | [`admit`], [`key`] | Authentication, replay protection and rate limits; keys |
-//! | [`member`] | SWIM membership and failure detection |
-//! | [`stream`] | Sequence numbers, gaps and the record log |
-//! | [`spread`] | Batching, dissemination and flow control |
-//! | [`repair`] | Loss recovery and anti-entropy |
-//! | [`horizon`] | The freshness watermark |
-//! | [`limits`], [`error`] | Protocol limits; reasons for dropping a packet |
-//! | [`id`], [`time`], [`clock`], [`rng`], [`range_set`], [`shards`] | Basic types |
+//! | `node`, `event` | The complete state machine of a peer, and its outputs |
+//! | `wire` | Packet encoding and encryption |
+//! | `admit`, `key` | Authentication, replay protection and rate limits; keys |
+//! | `member` | SWIM membership and failure detection |
+//! | `stream` | Sequence numbers, gaps and the record log |
+//! | `spread` | Batching, dissemination and flow control |
+//! | `repair` | Loss recovery and anti-entropy |
+//! | `horizon` | The freshness watermark |
+//! | `limits`, `error` | Protocol limits; reasons for dropping a packet |
+//! | `id`, `time`, `clock`, `rng`, `range_set`, `shards` | Basic types |
 //!
 //! The wire format is specified in `proto/WIRE.md`. Citations such as W-5 refer to its rules.
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
 pub mod admit;
+#[doc(hidden)]
 pub mod clock;
+#[doc(hidden)]
 pub mod error;
+#[doc(hidden)]
 pub mod event;
+#[doc(hidden)]
 pub mod horizon;
 #[doc(hidden)]
 pub mod hostile;
+#[doc(hidden)]
 pub mod id;
+#[doc(hidden)]
 pub mod key;
+#[doc(hidden)]
 pub mod limits;
+#[doc(hidden)]
 pub mod member;
+#[doc(hidden)]
 pub mod node;
+#[doc(hidden)]
 pub mod range_set;
+#[doc(hidden)]
 pub mod repair;
+#[doc(hidden)]
 pub mod rng;
+#[doc(hidden)]
 pub mod shards;
+#[doc(hidden)]
 pub mod spread;
+#[doc(hidden)]
 pub mod stream;
+#[doc(hidden)]
 pub mod time;
+#[doc(hidden)]
 pub mod wire;

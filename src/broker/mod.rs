@@ -1,5 +1,12 @@
 //! Message brokers as a transport, for networks that carry no UDP between peers.
 //!
+//! ```no_run
+//! # use weft::{Key, StartError, broker::Broker};
+//! # async fn example(broker: impl Broker, key: Key) -> Result<(), StartError> {
+//! let mesh = weft::Mesh::builder("shop").broker(broker).key(key).start().await?;
+//! # Ok(()) }
+//! ```
+//!
 //! Weft treats a broker as an unreliable network with named channels. The broker may lose,
 //! duplicate, reorder and delay messages, and it sees only encrypted packets. Repair and staleness
 //! bounds work as they do over UDP.

@@ -1,9 +1,12 @@
 //! Read-through loading with single-flight deduplication of concurrent misses.
 
+use std::any::TypeId;
+use std::error::Error;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
-use weft_cache::flight::{self, Flights, LoadFailure, Loads};
+use weft_cache::flight::{self, Flights, LoadFailure, Loads, Observer};
 use weft_cache::{EntryMeta, Store, Ticket};
 use weft_proto::id::KeyHash;
 
@@ -86,6 +89,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         self.load_with_old_tags(hash, key, loader).await
     }
 
+    /// Waits for a loading cache's load of `key`. A load that follows finds its value, if it stored one.
+    async fn wait_for_fetch(&self, hash: KeyHash, key: &[u8]) {
+        let is_fetch = |error| error == TypeId::of::<LoaderError>();
+        if let Some(fetch) = Observer::find(&self.shared, hash, key, is_fetch) {
+            fetch.ended().await;
+        }
+    }
+
     /// Runs a loader that cannot set tags. Its value takes those of the stale entry, if there is one.
     async fn load_with_old_tags<F, L, E>(
         &self,
@@ -98,6 +109,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         L: Future<Output = Result<V, E>> + Send + 'static,
         E: Send + Sync + 'static,
     {
+        self.wait_for_fetch(hash, key).await;
         let tags = self.shared.tags_of(hash, key).filter(|tags| !tags.is_empty());
         let mode = tags.map_or_else(FillMode::default, |tags| FillMode::Renewed(tags.into(), None));
         let load = move || loader().map_ok(|value| Answer { value, mode }.into_load_result());
@@ -147,6 +159,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
             return Ok(found);
         }
+        self.wait_for_fetch(hash, key).await;
         let (owned_key, owner): (Box<[u8]>, _) = (key.into(), Arc::clone(shared));
         // Look up the stale value only after the load has begun, so that the fence covers it.
         let load =
@@ -227,7 +240,10 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let shared = &self.shared;
         shared.begin_read(key)?;
         let hash = shared.hash(key);
-        let is_loading = || shared.flights.is_loading::<E>(&shared.store, hash, key);
+        let is_loading = || {
+            shared.flights.is_loading::<E>(&shared.store, hash, key)
+                || shared.flights.is_loading::<LoaderError>(&shared.store, hash, key)
+        };
         let found = shared.store.with_stale(hash, key, |entry, is_stale| {
             let stale = is_stale.then_some(Stale::Loading);
             (!is_stale || is_loading()).then(|| Loaded { value: entry.value().clone(), stale })
@@ -281,6 +297,17 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         stored.unwrap_or_else(|error| self.trace_fill(hash, error));
         needs_validation
     }
+}
+
+/// The reason why the load of a loading cache failed.
+#[derive(Clone, Debug)]
+pub(crate) enum LoaderError {
+    Source(Arc<dyn Error + Send + Sync>),
+    TimedOut(Duration),
+    Busy(Duration),
+    Panicked,
+    /// The loader returned fewer results than it was given keys, or its runtime has shut down.
+    NoAnswer,
 }
 
 impl<E> From<LoadFailure<E>> for LoadError<E> {

@@ -1,6 +1,37 @@
-//! The typed [`Cache`]: configuration, lookups, writes, loads and warm restarts.
+//! Local caches that the mesh keeps coherent.
 //!
-//! This layer joins a table from `weft-cache` to the publish queue and the registry.
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let mesh = weft::Mesh::standalone("shop").start().await?;
+//! # use std::time::Duration;
+//! let users = mesh.cache_builder("users").time_to_live(Duration::from_secs(600)).build()?;
+//! let name = users.get_or_load("42", async || std::io::Result::Ok("Ada")).await?;
+//!
+//! let write = users.begin_write("42").await?;
+//! // ... update the database ...
+//! write.commit("Ada Lovelace", &weft::EntryOptions::new()).await?;
+//! assert_eq!((name, users.get("42")), ("Ada", Some("Ada Lovelace")));
+//! # Ok(()) }
+//! ```
+//!
+//! The example shows the recommended way to load, write and expire. The others are for these cases:
+//!
+//! | Task | If you need to | Use |
+//! | --- | --- | --- |
+//! | Load | Set tags or a time to live in the loader | [`Cache::get_or_load_with`] |
+//! | | Serve the old value during a reload | [`Cache::get_or_load_stale`] |
+//! | | Have timeouts, batches, early refresh or one load per fleet | [`loading`](crate::loading) |
+//! | | Load in synchronous code, or borrow in the loader | [`Cache::reserve`] |
+//! | Write | Report a change without its new value | [`invalidation`](crate::invalidation) |
+//! | | Finish without `await`, in a tier that does not wait | [`Write::insert`] |
+//! | | Change several keys together | [`GroupWrite`], [`Transaction`] |
+//! | Expire | Vary the time by entry or by key pattern | [`EntryOptions`], [`Policy`] |
+//! | | Keep popular entries longer | [`HotTtl`], [`DynamicTtl`] |
+//! | | End many entries when their owner stops | [`Lease`](crate::invalidation::Lease) |
+//! | | Bound staleness during a partition | [`CacheBuilder::max_staleness`] |
+
+// This layer joins a table from `weft-cache` to the publish queue and the registry.
 
 mod answer;
 mod audit;
@@ -43,8 +74,8 @@ pub use self::confirm::Unconfirmed;
 pub use self::describe::{Description, Explanation};
 pub use self::group::{BeginGroupWrite, GroupWrite};
 pub use self::handle::Cache;
-pub(crate) use self::load::load_request;
 pub use self::load::{Loaded, Stale};
+pub(crate) use self::load::{LoaderError, load_request};
 pub use self::push::Versioned;
 pub use self::reservation::{Reservation, Reservations};
 pub use self::scan::Scan;
@@ -55,6 +86,12 @@ pub(crate) use self::warm_restart::resume_from;
 pub use self::warm_restart::{RestoreError, Restored};
 pub use self::weak::WeakCache;
 pub use self::write::{BeginWrite, Write, WriteError, Written};
+pub use crate::publish::EntryOptions;
+pub use crate::types::{
+    CacheError, Digest, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError,
+    Tier,
+};
+pub use weft_cache::{CacheStats, DynamicTtl, Entry, HotTtl, Removal, RemovalCause, Version};
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};

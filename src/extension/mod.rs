@@ -56,8 +56,9 @@ pub(crate) use self::route::fuzz_relayed;
 pub(crate) use self::service::ExtensionService;
 pub(crate) use self::shared::ExtensionTable;
 pub use self::update::{After, Event, ExtensionError, MemberId, Update};
-pub use crate::replicated::{
-    BatchMark, Change, ChangeKind, Entry, PUBLISH_BYTES_MAX, ReadPoint, SetOptions, WriteBatch,
+pub use crate::replicated::feed::{Change, ChangeKind, Entry};
+pub use crate::replicated::write_batch::{
+    BatchMark, PUBLISH_BYTES_MAX, ReadPoint, SetOptions, WriteBatch,
 };
 pub use crate::reserved::{ELEMENT_PREFIX, HIDDEN_TAG};
 

@@ -5,8 +5,8 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
+pub(super) use crate::cache::LoaderError;
 use crate::cache::{Answer, Load};
 
 /// Loads the values of a [`LoadingCache`](crate::LoadingCache) from their source.
@@ -54,17 +54,6 @@ where
     async fn load(&self, load: Load<V>) -> Result<Answer<V>, E> {
         self(load).await.map(Into::into)
     }
-}
-
-/// The reason why a load failed.
-#[derive(Clone, Debug)]
-pub(super) enum LoaderError {
-    Source(Arc<dyn Error + Send + Sync>),
-    TimedOut(Duration),
-    Busy(Duration),
-    Panicked,
-    /// The loader returned fewer results than it was given keys, or its runtime has shut down.
-    NoAnswer,
 }
 
 pub(super) type LoadResult<V> = Result<Answer<V>, LoaderError>;

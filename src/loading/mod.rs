@@ -1,15 +1,30 @@
-//! Loading caches: read-through caches that run each load as a tokio task.
+//! Caches that own their loader, and run each load as a tokio task.
 //!
-//! Single-flight and fencing come from `weft_cache::flight`. This module adds the features that
-//! need a task: loads that outlive their callers, timeouts with stale fallback, and refresh-ahead.
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let mesh = weft::Mesh::standalone("shop").start().await?;
+//! # use std::time::Duration;
+//! let loader = async |load: weft::Load<usize>| std::io::Result::Ok(load.text().len());
+//! let lengths = mesh.cache_builder::<usize>("lengths").loader(loader);
+//! let lengths = lengths.hard_timeout(Duration::from_secs(2)).build()?;
+//! assert_eq!(lengths.fetch("Ada").await?, 3);
+//! # Ok(()) }
+//! ```
 //!
-//! | File | Contents |
-//! | --- | --- |
-//! | `loader` | The trait that applications implement |
-//! | `builder` | Configuration |
-//! | `failures` | Recently failed keys |
-//! | `remote` | Cluster-wide single-flight |
-//! | `waiting` | Waiting callers |
+//! Prefer [`Cache::get_or_load`], unless you need an option of [`LoadingBuilder`]: timeouts with a
+//! stale fallback, refresh-ahead, a limit on concurrent loads, or one load for the whole fleet.
+
+// Single-flight and fencing come from `weft_cache::flight`. This module adds the features that
+// need a task: loads that outlive their callers, timeouts with stale fallback, and refresh-ahead.
+//
+// | File | Contents |
+// | --- | --- |
+// | `loader` | The trait that applications implement |
+// | `builder` | Configuration |
+// | `failures` | Recently failed keys |
+// | `remote` | Cluster-wide single-flight |
+// | `waiting` | Waiting callers |
 
 mod builder;
 mod failures;
@@ -28,17 +43,18 @@ pub(crate) use self::remote::RemoteLoader;
 pub(crate) use self::remote::fuzz_load_messages;
 pub use self::weak::WeakLoadingCache;
 
+use std::any::TypeId;
 use std::error::Error;
 use std::fmt;
 use std::ops::Deref;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use thiserror::Error;
 use tokio::sync::oneshot;
-use weft_cache::flight::{self, Brought, Landed, LoadFailure, Share};
+use weft_cache::flight::{self, Brought, Landed, LoadFailure, Observer, Share};
 use weft_cache::{Entry, TimeSource};
 use weft_proto::id::KeyHash;
 
@@ -89,8 +105,11 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// is never returned, even if the source is down.
 ///
 /// **Races.** As with [`get_or_load`](crate::Cache::get_or_load), a result is not cached if the key
-/// was invalidated after the load started. `fetch` and `get_or_load` do not share loads, because
-/// their error types differ.
+/// was invalidated after the load started.
+///
+/// **Shared loads.** `fetch` and `get_or_load` each wait for the other's load of a key, and use the
+/// value that it stores. If it stores none, they call their own loader, because their error types
+/// differ. `fetch` also does so after one hard timeout, or a soft timeout if it has a stale value.
 #[doc(alias("ReadThrough", "read_through"))]
 pub struct LoadingCache<V: Clone + Send + Sync + 'static> {
     cache: Cache<V>,
@@ -156,9 +175,15 @@ impl From<LoadFailure<LoaderError>> for FetchError {
 type BatchEntry<V> = (KeyHash, Box<[u8]>, oneshot::Sender<LoadResult<V>>);
 
 /// The result of a lookup: a value that is available now, or a load to wait for.
-enum Lookup<V> {
+enum Lookup<V: Clone + Send + Sync + 'static> {
     Ready(Loaded<V>),
-    Pending(Waiter<V>),
+    Pending(Pending<V>),
+}
+
+enum Pending<V: Clone + Send + Sync + 'static> {
+    Fetch(Waiter<V>),
+    /// A load of `get_or_load`, and when to stop waiting for it.
+    Other(Observer<Shared<V>>, Instant),
 }
 
 impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
@@ -228,7 +253,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
             match lookup {
                 Ok(Lookup::Ready(loaded)) => results.push(Ok(loaded.value)),
                 Ok(Lookup::Pending(load)) => {
-                    if load.is_new {
+                    if matches!(&load, Pending::Fetch(load) if load.is_new) {
                         batch.push((hash, Box::<[u8]>::from(key), sender));
                     }
                     pending.push((results.len(), hash, key, load));
@@ -324,13 +349,23 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
                 true
             }
         };
+        let is_other = |error| error != TypeId::of::<LoaderError>();
+        if let Some(other) = Observer::find(&self.cache.shared, hash, key, is_other)
+            && !self.is_loading(hash, key)
+        {
+            let timeout = self.loading.settings.hard_timeout.min(TIMEOUT_MAX);
+            return Ok(Lookup::Pending(Pending::Other(
+                other,
+                self.loading.runtime.now() + timeout,
+            )));
+        }
         let share = join();
         // Another load may have completed between the miss and joining.
         if let Some(value) = store.peek(hash, key, |entry| entry.value().clone()) {
             share.leave();
             return Ok(Lookup::Ready(Loaded { value, stale: None }));
         }
-        self.wait_for(share, has_stale).map(Lookup::Pending)
+        self.wait_for(share, has_stale).map(|load| Lookup::Pending(Pending::Fetch(load)))
     }
 
     /// Waits for a load. Falls back to a stale value if the load fails or the soft timeout elapses.
@@ -338,10 +373,26 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         &self,
         hash: KeyHash,
         key: &[u8],
-        mut load: Waiter<V>,
+        pending: Pending<V>,
         soft_timeout: &mut SoftTimeout,
     ) -> Result<Loaded<V>, FetchError> {
-        let runtime = &self.loading.runtime;
+        let (runtime, store) = (&self.loading.runtime, &self.cache.shared.store);
+        let mut load = match pending {
+            Pending::Fetch(load) => load,
+            Pending::Other(other, deadline) => {
+                let mut limit = self.soft_timeout(Some(deadline.duration_since(runtime.now())));
+                if soft_timeout.race(runtime, limit.race(runtime, other.ended())).await.is_none() {
+                    // With a stale value, the load below replaces one that may never end.
+                    if store.peek_stale(hash, key, |_, _| ()).is_none() {
+                        limit.race(runtime, other.ended()).await;
+                    }
+                }
+                if let Some(value) = store.peek(hash, key, |entry| entry.value().clone()) {
+                    return Ok(Loaded { value, stale: None });
+                }
+                self.wait_for(self.join(hash, key, false), true)?
+            }
+        };
         let mut may_predate_call = !load.is_new;
         loop {
             let result = if load.has_stale {

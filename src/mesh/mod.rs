@@ -1,4 +1,17 @@
-//! The [`Mesh`] handle, which is the entry point to the library.
+//! Starting, configuring and stopping a peer.
+//!
+//! ```no_run
+//! # async fn example(key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {
+//! let builder = weft::Mesh::builder("shop").bind("10.0.0.2:7946".parse()?);
+//! let mesh = builder.key(key).seed("10.0.0.1:7946").start().await?;
+//! mesh.ready().await;
+//! // ... open caches, and serve requests ...
+//! mesh.leave().await;
+//! # Ok(()) }
+//! ```
+//!
+//! Start one [`Mesh`] per process. Peers on different hosts need the same cluster name and [`Key`],
+//! and the address of any other peer. Tests can use [`Mesh::standalone`], which has no network.
 
 mod builder;
 mod health;
@@ -53,12 +66,11 @@ pub use crate::seeds::{InvalidSeed, SeedSpec};
 use crate::station::{Capacities, Feed, Running};
 #[cfg(feature = "strong")]
 use crate::strong::{Host, Network};
+pub use crate::types::FailureDetector;
 use crate::types::{Behind, CacheError, Codec, ConsistencyToken, PublishError, Scope};
-use crate::view::View;
-pub use crate::view::{
-    BrokerStatus, Family, Finding, Flushes, Health, HealthRules, HorizonPolicy, HorizonStatus,
-    InvalidHealthRules, Member, MemberState, MetricKind, Metrics, MulticastStatus, OperationStats,
-    ReplicatedMetrics, Sample, Severity, SocketStatus, Status, StreamState, StreamStatus, Traffic,
+pub use crate::view::HorizonPolicy;
+use crate::view::{
+    Finding, HorizonStatus, Member, Metrics, OperationStats, ReplicatedMetrics, Status, View,
 };
 use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
 

@@ -1,33 +1,46 @@
-//! Cross-region replication: gateways that forward records between independent meshes.
+//! Gateways that link the meshes of different regions. Needs the feature `regions`.
 //!
-//! An exporting gateway reads its region's record log through a watch with a cursor, and an
-//! importing gateway republishes those records in its own mesh. A cursor is valid at every peer of
-//! the region that issued it, so any gateway there can resume for any other. The importing region
-//! stores its cursors in a replicated namespace that its gateways share.
+//! ```no_run
+//! use weft::region::Gateway;
 //!
-//! | Module | Responsibility |
-//! | --- | --- |
-//! | `gateway` | [`Gateway`]: links, and election of the importer |
-//! | `channel` | Encrypted connection between two gateways |
-//! | `port` | A gateway's mailbox on a broker, and its pipes as streams |
-//! | `pipe` | Ordered byte stream between two mailboxes, without I/O |
-//! | `frame` | Link protocol frames |
-//! | `export` | Encodes the record log as frames |
-//! | `import` | Republishes received frames in the local mesh |
-//! | `shared_state` | State shared by the gateways of a region |
-//! | `routes` | Path-vector routing between regions |
-//! | `client` | [`Regions`]: requests from a peer to its gateways |
-//! | `operation` | [`Wait`]: waits for a write to reach other regions |
-//! | `progress` | Stages of a write, and the query that asks for them |
-//! | `key` | [`FederatedKey`]: keys with origin labels |
-//! | `freshness` | Cross-region freshness watermarks |
-//! | `values` | Export of replicated values |
-//! | `anti_entropy` | Anti-entropy between regions |
-//! | `residency` | Keeps values within the regions that their namespace names |
-//! | `gaps` | Replicated namespaces in which an import may have missed values |
-//! | `delayed` | Repeated invalidation for lagging database replicas |
-//! | `status` | Gateway status and metrics |
-//! | `simulated` | Entry points for the simulator |
+//! # async fn example(link_key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {
+//! let mesh = weft::Mesh::builder("shop").region("eu").separate_regions().start().await?;
+//! let gateway = Gateway::builder(&mesh).carry(["users"]).link("us", link_key);
+//! let gateway = gateway.dial("us", "gateway.us.example:7990").start().await?;
+//! # Ok(()) }
+//! ```
+//!
+//! Run a [`Gateway`] on two peers of each region. Any peer can then use [`Regions`] to wait for a
+//! write to arrive elsewhere, or to bound staleness across regions.
+
+// An exporting gateway reads its region's record log through a watch with a cursor, and an
+// importing gateway republishes those records in its own mesh. A cursor is valid at every peer of
+// the region that issued it, so any gateway there can resume for any other. The importing region
+// stores its cursors in a replicated namespace that its gateways share.
+//
+// | Module | Responsibility |
+// | --- | --- |
+// | `gateway` | `Gateway`: links, and election of the importer |
+// | `channel` | Encrypted connection between two gateways |
+// | `port` | A gateway's mailbox on a broker, and its pipes as streams |
+// | `pipe` | Ordered byte stream between two mailboxes, without I/O |
+// | `frame` | Link protocol frames |
+// | `export` | Encodes the record log as frames |
+// | `import` | Republishes received frames in the local mesh |
+// | `shared_state` | State shared by the gateways of a region |
+// | `routes` | Path-vector routing between regions |
+// | `client` | `Regions`: requests from a peer to its gateways |
+// | `operation` | `Wait`: waits for a write to reach other regions |
+// | `progress` | Stages of a write, and the query that asks for them |
+// | `key` | `FederatedKey`: keys with origin labels |
+// | `freshness` | Cross-region freshness watermarks |
+// | `values` | Export of replicated values |
+// | `anti_entropy` | Anti-entropy between regions |
+// | `residency` | Keeps values within the regions that their namespace names |
+// | `gaps` | Replicated namespaces in which an import may have missed values |
+// | `delayed` | Repeated invalidation for lagging database replicas |
+// | `status` | Gateway status and metrics |
+// | `simulated` | Entry points for the simulator |
 
 mod anti_entropy;
 mod bypass;

@@ -1,68 +1,82 @@
-//! Replicated namespaces: values stored in the mesh itself, with no backing store.
+//! Values stored in the mesh itself, with no database behind them.
 //!
-//! Every peer that opens a namespace is a full replica. Writes travel as ordinary records, which
-//! the mesh numbers, logs, repairs and relays. This module adds conflict resolution
-//! (last-writer-wins, vector clocks or a CRDT merge) and anti-entropy, which copies the values a
-//! replica missed. Decisions 038, 039, 055 and 061 in `docs/decisions` explain the design, and W-70
-//! in `proto/WIRE.md` specifies the messages.
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let mesh = weft::Mesh::standalone("shop").start().await?;
+//! let flags = mesh.replicated("flags", weft::Raw).open().await?;
+//! flags.set("checkout", &"on".to_owned()).await?;
+//! assert_eq!(flags.get("checkout").as_deref(), Some("on"));
+//! # Ok(()) }
+//! ```
 //!
-//! A write goes from a `handle` through `write` and the publish queue to the event loop. There,
-//! `service` gives it a version and publishes it, and `replica` applies it to `storage` once it has
-//! a sequence number. Reads bypass the event loop: they use a cache of decoded values, and
-//! `storage` on a miss.
-//!
-//! | Module | Contents |
-//! | --- | --- |
-//! | **Public API** | |
-//! | `builder` | [`ReplicatedBuilder`]: configuration and opening |
-//! | `handle` | [`Replicated`], the public handle |
-//! | `siblings` | Its methods for causal namespaces |
-//! | `resolvers` | [`Sibling`], and functions that pick one |
-//! | `maps` | [`ReplicatedMaps`]: keys with fields |
-//! | `write` | [`ReplicatedWrite`]: write options and publishing |
-//! | `causal_write` | The siblings that a causal write replaces |
-//! | `receipt` | Ties a clock to the key and the writes that it was read from |
-//! | `fold` | The share that a merging write computes |
-//! | `batch` | The entries of a batch write, and their limits |
-//! | `standalone` | Writes in a mesh without an event loop |
-//! | `merge` | Conflict resolution strategies |
-//! | `meta` | Value metadata |
-//! | `residency` | Limits a namespace to named regions |
-//! | `snapshot` | Snapshot files |
-//! | `error` | Errors |
-//! | `audit` | Digests of encoded values |
-//! | **Extensions** | |
-//! | `feed` | The change feed |
-//! | `followed` | Access to a followed replica |
-//! | `write_batch` | [`WriteBatch`] |
-//! | `batch_writer` | Publishes such a batch from the event loop |
-//! | `group_marker`, `ordered` | Large groups of writes, and streams that are applied in order |
-//! | **Data** | |
-//! | `namespace` | State shared between handles and the event loop |
-//! | `storage` | Entries, ordered by key hash |
-//! | `entry` | One stored value |
-//! | `crdt` | Per-writer CRDT state (shares) |
-//! | `additions` | The log from which a folded share is rebuilt after a reset |
-//! | `causal` | The vector clocks in the shares of a causal namespace |
-//! | `expiry` | Rules that give a value one deadline on all replicas |
-//! | `capacity` | The size limit |
-//! | `history` | Previous versions of keys |
-//! | `write_time` | The wall-clock time of a write |
-//! | `restored_deadlines` | Keeps a wrong clock from expiring restored values on other replicas |
-//! | `unverified_file` | Checks a snapshot that records no namespace |
-//! | **Replication** | |
-//! | `service` | Event-loop state of all replicated namespaces |
-//! | `admission` | Whether this peer has joined its mesh, and so may serve |
-//! | `replica` | Event-loop state of one namespace: known replicas, anti-entropy schedule |
-//! | `causal_context` | The set of records that a replica's values reflect |
-//! | `floor` | What remains of the writers that were pruned from it |
-//! | `doubtful` | Values that another replica may have deleted before it pruned their writers |
-//! | `contiguous` | Deferred updates of the causal context |
-//! | `fragments` | Reassembly of values that span several records |
-//! | `anti_entropy` | The requester and responder of an anti-entropy round |
-//! | `message`, `context_message` | Wire format of messages between replicas |
-//! | `cross_region` | Anti-entropy between regions |
-//! | `recovery_check` | An RPC that asks whether a peer's replicas may lack values |
+//! Every peer that opens a namespace has all its values in memory, so reads are local. Concurrent
+//! writes resolve by last-writer-wins. [`ReplicatedBuilder`] can merge them instead, or keep them
+//! as [siblings](Sibling).
+
+// Every peer that opens a namespace is a full replica. Writes travel as ordinary records, which
+// the mesh numbers, logs, repairs and relays. This module adds conflict resolution
+// (last-writer-wins, vector clocks or a CRDT merge) and anti-entropy, which copies the values a
+// replica missed. The decisions in `docs/decisions` explain the design, and W-70
+// in `proto/WIRE.md` specifies the messages.
+//
+// A write goes from a `handle` through `write` and the publish queue to the event loop. There,
+// `service` gives it a version and publishes it, and `replica` applies it to `storage` once it has
+// a sequence number. Reads bypass the event loop: they use a cache of decoded values, and
+// `storage` on a miss.
+//
+// | Module | Contents |
+// | --- | --- |
+// | **Public API** | |
+// | `builder` | `ReplicatedBuilder`: configuration and opening |
+// | `handle` | `Replicated`, the public handle |
+// | `siblings` | Its methods for causal namespaces |
+// | `resolvers` | `Sibling`, and functions that pick one |
+// | `maps` | `ReplicatedMaps`: keys with fields |
+// | `write` | `ReplicatedWrite`: write options and publishing |
+// | `causal_write` | The siblings that a causal write replaces |
+// | `receipt` | Ties a clock to the key and the writes that it was read from |
+// | `fold` | The share that a merging write computes |
+// | `batch` | The entries of a batch write, and their limits |
+// | `standalone` | Writes in a mesh without an event loop |
+// | `merge` | Conflict resolution strategies |
+// | `meta` | Value metadata |
+// | `residency` | Limits a namespace to named regions |
+// | `snapshot` | Snapshot files |
+// | `error` | Errors |
+// | `audit` | Digests of encoded values |
+// | **Extensions** | |
+// | `feed` | The change feed |
+// | `followed` | Access to a followed replica |
+// | `write_batch` | `WriteBatch` |
+// | `batch_writer` | Publishes such a batch from the event loop |
+// | `group_marker`, `ordered` | Large groups of writes, and streams that are applied in order |
+// | **Data** | |
+// | `namespace` | State shared between handles and the event loop |
+// | `storage` | Entries, ordered by key hash |
+// | `entry` | One stored value |
+// | `crdt` | Per-writer CRDT state (shares) |
+// | `additions` | The log from which a folded share is rebuilt after a reset |
+// | `causal` | The vector clocks in the shares of a causal namespace |
+// | `expiry` | Rules that give a value one deadline on all replicas |
+// | `capacity` | The size limit |
+// | `history` | Previous versions of keys |
+// | `write_time` | The wall-clock time of a write |
+// | `restored_deadlines` | Keeps a wrong clock from expiring restored values on other replicas |
+// | `unverified_file` | Checks a snapshot that records no namespace |
+// | **Replication** | |
+// | `service` | Event-loop state of all replicated namespaces |
+// | `admission` | Whether this peer has joined its mesh, and so may serve |
+// | `replica` | Event-loop state of one namespace: known replicas, anti-entropy schedule |
+// | `causal_context` | The set of records that a replica's values reflect |
+// | `floor` | What remains of the writers that were pruned from it |
+// | `doubtful` | Values that another replica may have deleted before it pruned their writers |
+// | `contiguous` | Deferred updates of the causal context |
+// | `fragments` | Reassembly of values that span several records |
+// | `anti_entropy` | The requester and responder of an anti-entropy round |
+// | `message`, `context_message` | Wire format of messages between replicas |
+// | `cross_region` | Anti-entropy between regions |
+// | `recovery_check` | An RPC that asks whether a peer's replicas may lack values |
 
 mod additions;
 mod admission;
@@ -85,7 +99,7 @@ mod doubtful;
 mod entry;
 mod error;
 mod expiry;
-mod feed;
+pub(crate) mod feed;
 mod floor;
 mod fold;
 mod followed;
@@ -115,7 +129,7 @@ mod standalone;
 mod storage;
 mod unverified_file;
 mod write;
-mod write_batch;
+pub(crate) mod write_batch;
 mod write_time;
 
 pub(crate) use self::admission::FIRST_PEER_LATCH;
@@ -129,8 +143,7 @@ pub(crate) use self::cross_region::{
 };
 pub(crate) use self::entry::ENTRY_BYTES;
 pub use self::error::ReplicatedError;
-pub use self::feed::{Change, ChangeKind, Entry};
-pub(crate) use self::feed::{Changes, Feed};
+pub(crate) use self::feed::{Change, Changes, Entry, Feed};
 #[cfg(feature = "sim")]
 pub(crate) use self::floor::Retention;
 pub(crate) use self::followed::{Followed, Standing};
@@ -152,4 +165,5 @@ pub use self::resolvers::Sibling;
 pub(crate) use self::service::{Published, ReplicaService};
 pub use self::snapshot::Snapshot;
 pub use self::write::ReplicatedWrite;
-pub use self::write_batch::{BatchMark, PUBLISH_BYTES_MAX, ReadPoint, SetOptions, WriteBatch};
+pub(crate) use self::write_batch::{ReadPoint, WriteBatch};
+pub use weft_proto::clock::vector::{ParseClockError, VectorClock};

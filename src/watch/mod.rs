@@ -1,10 +1,25 @@
-//! Change feed of the records that this peer applies or publishes, ordered per origin.
+//! A feed of the invalidations and messages that this peer applies.
 //!
-//! The event loop broadcasts batches on one bounded channel, which each watcher reads at its own
-//! pace. A separate thread wakes waiting watchers ([`notifier`]). Each watcher restores sequence
-//! order itself ([`sequencer`]). When it falls behind, resumes from a cursor or sees a gap, it
-//! requests the missing records from the repair log ([`page`]). Idle and stalled watchers therefore
-//! add no work to the event loop, and a lagging watcher learns exactly which records it missed.
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let mesh = weft::Mesh::standalone("shop").start().await?;
+//! use weft::watch::{WatchEvent, WatchFilter};
+//!
+//! let mut watch = mesh.watch(WatchFilter::namespace("users")).await;
+//! mesh.invalidate("users", "42").await?;
+//! assert!(matches!(watch.next().await, Some(WatchEvent::Applied(_))));
+//! # Ok(()) }
+//! ```
+//!
+//! A [`Watch`] delivers each peer's records in order, reports any that it missed, and can resume
+//! from a [`Cursor`]. A [`BatchWatch`] costs less, but neither orders nor resumes.
+
+// The event loop broadcasts batches on one bounded channel, which each watcher reads at its own
+// pace. A separate thread wakes waiting watchers (`notifier`). Each watcher restores sequence
+// order itself (`sequencer`). When it falls behind, resumes from a cursor or sees a gap, it
+// requests the missing records from the repair log (`page`). Idle and stalled watchers therefore
+// add no work to the event loop, and a lagging watcher learns exactly which records it missed.
 
 mod cursor;
 mod event;

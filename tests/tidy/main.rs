@@ -83,6 +83,11 @@ fn library_layers() -> Vec<Layer> {
             "region",
         ])),
         layer("compat").only(&core_and(&["view", "mesh", "sim"])),
+        // These only re-export.
+        layer("codec"),
+        layer("invalidation"),
+        layer("status"),
+        layer("root_aliases"),
     ]);
     order
 }

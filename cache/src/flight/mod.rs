@@ -20,10 +20,13 @@ use std::sync::Arc;
 use weft_proto::id::KeyHash;
 
 mod deadlock;
+mod observer;
 mod shared_future;
 
 use self::deadlock::LoadId;
 pub use self::deadlock::{Recursive, Wait};
+pub use self::observer::Observer;
+use self::observer::Observers;
 use self::shared_future::{SharedFuture, WeakSharedFuture};
 use crate::sync::{Mutex, MutexGuard, PoisonError, quietly, thread_local};
 use crate::{Held, Store, Ticket};
@@ -69,9 +72,14 @@ struct Flight<V: Send + Sync + 'static> {
     id: LoadId,
     ticket: Ticket,
     load: WeakSharedFuture<LoadResult<V>>,
+    observers: Observers,
 }
 
-type FlightShard<V> = HashMap<FlightKey, Flight<V>>;
+struct FlightShard<V: Send + Sync + 'static> {
+    loads: HashMap<FlightKey, Flight<V>>,
+    /// Every error type that a load has had, so that a key's loads are found without a scan.
+    error_types: Vec<TypeId>,
+}
 
 /// The in-flight loads of one namespace.
 pub struct Flights<V: Send + Sync + 'static> {
@@ -117,8 +125,9 @@ impl<C: Loads> Drop for Registration<C> {
     fn drop(&mut self) {
         let mut table = self.cache.flights().shard(self.shard);
         // A newer load may have replaced this one.
-        if table.get(&self.flight_key).is_some_and(|flight| flight.id == self.id) {
-            table.remove(&self.flight_key);
+        if table.loads.get(&self.flight_key).is_some_and(|flight| flight.id == self.id) {
+            let _woken_after_unlocking = table.loads.remove(&self.flight_key);
+            drop(table);
         }
     }
 }
@@ -295,7 +304,7 @@ where
     let shard = shard_of(hash);
     let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
     let mut table = cache.flights().shard(shard);
-    if let Some(flight) = table.get(&flight_key)
+    if let Some(flight) = table.loads.get(&flight_key)
         && cache.store().is_current(hash, key, flight.ticket)
         && let Some(load) = flight.load.upgrade()
     {
@@ -338,7 +347,12 @@ where
         })
     };
     let load = SharedFuture::new(load);
-    table.insert(flight_key, Flight { id, ticket, load: load.downgrade() });
+    if !table.error_types.contains(&flight_key.1) {
+        table.error_types.push(flight_key.1);
+    }
+    let flight = Flight { id, ticket, load: load.downgrade(), observers: Observers::default() };
+    let _woken_after_unlocking = table.loads.insert(flight_key, flight);
+    drop(table);
     Share { id, is_new: true, load, error: PhantomData }
 }
 
@@ -350,7 +364,11 @@ const fn shard_of(hash: KeyHash) -> usize {
 
 impl<V: Send + Sync + 'static> Default for Flights<V> {
     fn default() -> Self {
-        Self { shards: std::array::from_fn(|_| Mutex::default()) }
+        Self {
+            shards: std::array::from_fn(|_| {
+                Mutex::new(FlightShard { loads: HashMap::new(), error_types: Vec::new() })
+            }),
+        }
     }
 }
 
@@ -368,20 +386,23 @@ impl<V: Send + Sync + 'static> Flights<V> {
         }
         let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
         let table = self.shard(shard_of(hash));
-        table.get(&flight_key).is_some_and(|flight| store.is_current(hash, key, flight.ticket))
+        table
+            .loads
+            .get(&flight_key)
+            .is_some_and(|flight| store.is_current(hash, key, flight.ticket))
     }
 
     /// Like [`is_loading`](Self::is_loading), but for any error type. Scans the in-flight loads.
     pub fn has_any(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
         store.is_here()
-            && self.shard(shard_of(hash)).iter().any(|((loading_key, _), flight)| {
+            && self.shard(shard_of(hash)).loads.iter().any(|((loading_key, _), flight)| {
                 **loading_key == *key && store.is_current(hash, key, flight.ticket)
             })
     }
 
     /// Returns the number of in-flight loads.
     pub fn count(&self) -> usize {
-        (0..SHARDS).map(|shard| self.shard(shard).len()).sum()
+        (0..SHARDS).map(|shard| self.shard(shard).loads.len()).sum()
     }
 }
 
