@@ -63,4 +63,6 @@ pub mod hostile;
 mod http;
 #[cfg(feature = "cli")]
 pub mod journal;
+#[cfg(test)]
+mod reference;
 mod telemetry;

@@ -56,6 +56,9 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// also take comma-separated lists; write \, for a comma within an item.
 ///
 /// Sinks, which forward invalidations to external caches, are `[[sink]]` tables in the file.
+///
+/// With --resp, a shutdown first closes that address, finishes the commands in flight and hands
+/// over the leadership, which takes up to three seconds.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

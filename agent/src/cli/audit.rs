@@ -28,6 +28,8 @@ const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// Exits 1 on a mismatch, and also if the audit is inconclusive: a peer did not answer, a difference
 /// is undecided, or there was nothing to compare. The agent finishes an audit even if this command
 /// is interrupted.
+///
+/// In the JSON output, `outcome` distinguishes a mismatch from an inconclusive audit.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -46,6 +48,8 @@ pub(super) struct AuditArgs {
     #[arg(long, conflicts_with = "sample")]
     full: bool,
     /// Keys to sample in each namespace [default: 1000]
+    ///
+    /// At most 1,000,000.
     #[arg(long, value_name = "N")]
     sample: Option<u32>,
     /// Most keys that a peer lists or hashes per second, from 10 to 50000 [default: 10000]
@@ -53,6 +57,8 @@ pub(super) struct AuditArgs {
     rate: Option<u32>,
     /// Times after the scan at which to check differences again; the last must exceed the duration
     /// of the slowest write [default: 1s,10s,60s]
+    ///
+    /// Give up to ten ascending times of at most 10m.
     #[arg(long, value_name = "DURATIONS")]
     recheck: Vec<String>,
     /// Show the agent's latest audit instead of starting one, and wait if it is still running

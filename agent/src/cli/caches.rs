@@ -19,9 +19,24 @@ const NAMES_WIDTH_MAX: usize = 200;
 ///
 /// Shows one row per namespace, summed over the peers that have opened it, including services that
 /// embed Weft. Warns if a peer did not report and is therefore missing from the sums.
+///
+/// A Redis database appears once it has keys or lookups, and its FULL is measured against what the
+/// other databases leave of --resp-maxmemory. The JSON output has the `caches` of GET /v1/fleet,
+/// and the peers that did not report in `omitted`.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
-    "Examples:
+    "Columns:
+  PEERS          peers that have opened the namespace
+  BYTES          current size, if there is a limit in bytes
+  FULL           share of the capacity or byte limit in use, whichever is higher
+  HITS           hit ratio since the caches were opened
+  INVALIDATED/S  entries removed by key invalidations per second
+  LOAD-P99       upper bound on the 99th percentile of load time, on the slowest peer
+  EVICTED        evictions since the caches were opened
+  REFUSED        refused fills since then
+  VIOLATIONS     consistency violations since then
+
+Examples:
   weft caches
   weft caches --output json | jq -r '.caches[] | select(.hit_ratio < 0.5) | .namespace'
 

@@ -14,7 +14,7 @@ use crate::http::types::HealthDocument;
 /// The width of the column of names. Only the names of thresholds are longer.
 const NAME_WIDTH_MIN: usize = 10;
 
-/// Check whether an agent is ready, and optionally whether its mesh is healthy.
+/// Check an agent's readiness, and optionally its mesh's health.
 ///
 /// Lists each readiness condition, with the reason if it is not met. Exits 1 if the agent is not
 /// ready. Also warns if the agent is isolated or cannot save snapshots, which does not affect the
@@ -22,6 +22,9 @@ const NAME_WIDTH_MIN: usize = 10;
 ///
 /// An agent stays ready when other peers fail. For monitoring, add thresholds: the exit code is then
 /// also 1 if one of them is not met.
+///
+/// In JSON, each threshold is a gate with the name of its flag. Those other than --healthy need the
+/// agent's bearer token if it has one.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

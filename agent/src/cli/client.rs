@@ -40,6 +40,10 @@ const KEEPALIVES_MISSED_MAX: u32 = 3;
 #[derive(Clone, Debug, Args)]
 pub(super) struct ClientArgs {
     /// Address of the agent's admin API: a URL with an optional path, HOST:PORT, or a local port
+    ///
+    /// The path is the prefix under which a service mounts the API. The host must be an IP address,
+    /// localhost or a name that the agent's --http-origin allows. HTTPS and proxies are not
+    /// supported. --http is an alias.
     #[arg(
         long,
         alias = "http",

@@ -50,6 +50,8 @@ enum ConfigCommand {
     /// Checks the file and the key, token, users and seed files it names, and that the current user
     /// can write to the snapshot and voter directories. Ignores the environment, and does not check
     /// ports or interfaces. Exits 78 if the configuration is invalid.
+    ///
+    /// Run it as the agent's user and in its working directory.
     #[command(after_long_help = format!(
         "Examples:\n  weft config check /etc/weft/weft.toml\n\n{EXIT_CODES_HELP}"
     ))]

@@ -16,6 +16,8 @@ use crate::http::types::{CodeResponse, SCHEMA};
 /// The link works once, within 60 seconds. It opens a 12-hour session, which can view the fleet and
 /// run diagnostics, but cannot read values or change anything. The browser never receives the
 /// bearer token.
+///
+/// Only the link goes to stdout. The JSON output has `url` and `expires_in_ms`.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

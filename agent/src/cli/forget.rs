@@ -17,6 +17,9 @@ use crate::http::types::{ForgetRequest, ForgetResponse, NotForgottenReason};
 /// This command declares that the peer has no records beyond those already known, and tells the
 /// other peers. If the peer does return, its records are applied as usual, and the horizon includes
 /// it again once it has caught up. Exits 1 if the peer is alive or unknown.
+///
+/// Records that the peer never delivered are accepted as lost. One that is known to be missing
+/// causes a flush within about 30 seconds.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

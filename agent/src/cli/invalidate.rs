@@ -39,6 +39,10 @@ const JSON_ENVELOPE_BYTES: usize = 64 * 1024;
 ///
 /// --stdin reads UTF-8 or UTF-16 text with any line endings. It stops at a key with surrounding
 /// whitespace, a control character or invalid UTF-8, unless --trim or --verbatim says how to read it.
+///
+/// Long key lists are sent in several requests. If one fails, the error says how many keys were
+/// published, and repeating the command is safe. The command fails if the agent replicates the
+/// namespace. The JSON output is that of POST /v1/invalidate, with `namespaces` and `warnings`.
 #[derive(Debug, Args)]
 // A required group makes the error for a missing selector list all of them.
 #[command(group = ArgGroup::new("what").args(["keys", "tag", "prefix", "pattern", "all", "stdin"]).required(true).multiple(true))]
@@ -58,6 +62,8 @@ const JSON_ENVELOPE_BYTES: usize = 64 * 1024;
 ))]
 pub(super) struct InvalidateArgs {
     /// Namespaces (cache names), comma-separated [default: default]
+    ///
+    /// Each target is invalidated in each namespace. --wait needs a single one.
     #[arg(short, long, value_name = "NAMES")]
     namespace: Vec<String>,
     /// Invalidate every entry in the namespace
@@ -109,6 +115,9 @@ pub(super) struct InvalidateArgs {
     #[arg(value_name = "KEY")]
     keys: Vec<String>,
     /// Wait until this many other peers have applied the invalidation
+    ///
+    /// The agent waits for 80% of --timeout, up to 3 s. --timeout must be at most 5s unless --wait
+    /// is also given, and then limits each of the two waits.
     #[arg(long, value_name = "PEERS")]
     acked: Option<usize>,
     /// Require the acknowledgements to come from this many zones

@@ -27,6 +27,8 @@ const INPUT_BYTES_MAX: u64 = 64 * 1024;
 /// agent, then `drop` the old key on every agent. An agent refuses to use a key that a live peer
 /// has not announced, or to drop one that a live peer still uses, and names those peers. Changes
 /// last only until the agent exits, so update its key file as well.
+///
+/// The request timeout of these commands is at least 4 s.
 #[derive(Debug, Args)]
 #[command(arg_required_else_help = true, after_long_help = format!(
     "Examples:
@@ -51,6 +53,8 @@ enum KeysCommand {
     #[command(after_long_help = example("(umask 077; weft keys new > new.key)"))]
     New,
     /// List the IDs of the keys in an agent's keyring.
+    ///
+    /// The first key encrypts outgoing packets.
     #[command(after_long_help = example("weft keys list"))]
     List {
         #[command(flatten)]

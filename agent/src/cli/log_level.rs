@@ -16,6 +16,8 @@ const PATH: &str = "/v1/log-level";
 ///
 /// The change lasts until the agent restarts or reloads its configuration, so `weft reload`
 /// restores the configured filter.
+///
+/// A peer that is embedded in a service refuses the request.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

@@ -15,6 +15,9 @@ use crate::http::types::Members;
 /// Shows the agent's view of the membership. Peers that left or went down stay listed for an hour.
 /// BOOT is the peer's generation, which increases when it restarts. RTT MS is the round-trip time
 /// from the agent in milliseconds. Over a broker, ADDRESS only identifies the peer's process.
+///
+/// While the agent is disconnected from its broker, members keep their last state, and the command
+/// prints a warning.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

@@ -19,6 +19,7 @@ mod doctor;
 mod exit;
 mod fleet;
 mod forget;
+mod help;
 mod hints;
 mod invalidate;
 mod key_check;
@@ -63,13 +64,16 @@ mod wait;
 mod watch;
 mod watchdog;
 
+// The page describes a build with every command.
+#[cfg(all(test, feature = "strong"))]
+mod reference;
 #[cfg(test)]
 mod tests;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use self::exit::{EXIT_CODES_HELP, Failure};
 
@@ -163,7 +167,8 @@ enum Command {
 /// `weft demo` start their own.
 #[must_use]
 pub fn main() -> ExitCode {
-    let cli = match Cli::try_parse_from(std::env::args_os()) {
+    let matches = help::grouped(Cli::command()).try_get_matches();
+    let cli = match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&error),
     };

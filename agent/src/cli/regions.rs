@@ -17,6 +17,9 @@ use crate::http::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest
 /// Any agent in the region can answer, because it queries the gateways. BEHIND S is an upper bound,
 /// in seconds, on how far this region lags behind the other. A second table counts the records that
 /// the live gateways have sent (OUT) and received (IN) on each link.
+///
+/// GATEWAYS counts the gateways connected to a region. STATE is 'connected', 'via REGION', 'paused'
+/// or 'not connected'.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -33,6 +36,8 @@ pub(super) struct RegionsArgs {
 /// Pause, resume or resync the link from another region.
 ///
 /// Run it against any agent in the region. It applies to all of the region's gateways.
+///
+/// A pause also covers records that pass through the other region, and survives gateway restarts.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

@@ -17,6 +17,8 @@ const UNPROCESSABLE: u16 = 422;
 /// Applies the log filter, the seeds, the health thresholds and a new bearer token. Lists any other
 /// changed settings, which need a restart. The agent's flags and environment still override its
 /// file. If the configuration is invalid, nothing changes and the exit code is 78.
+///
+/// A peer that is embedded in a service refuses the request.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

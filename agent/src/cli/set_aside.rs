@@ -40,6 +40,8 @@ enum Action {
     /// Give up keys or prefixes, whose entries may then stay in the target.
     ///
     /// A later invalidation of such a key is delivered as usual. Exits 1 if a key was not waiting.
+    ///
+    /// The active agent also skips keys that are only pending.
     #[command(after_long_help = examples("weft sink skip cdn .net-jobs\n  weft sink skip cdn --all"))]
     Skip {
         #[command(flatten)]

@@ -35,6 +35,17 @@ const HORIZON_LATE_MS: u64 = 5_000;
   LOG BYTES  size of the records kept for resending
 An ended stream is removed once every peer has all of it.
 
+Columns of --all:
+  STATE      alive, suspect, down or left, as the agent sees the peer
+  REPORT     ok, pending (not asked yet, or busy), silent or unsupported (older release), and age
+  RTT        round-trip time from the agent
+  STALENESS  age of the peer's horizon; * means that it excludes unreachable peers
+  MISSING    records that the peer knows of but has not applied
+  ISSUED/S   records published per second
+  APPLIED/S  records applied per second
+  HITS       recent hit ratio of its caches
+  QUEUE      share of its send queue in use
+
 Examples:
   weft status
   weft status --all
@@ -44,6 +55,8 @@ Examples:
 ))]
 pub(super) struct StatusArgs {
     /// Show one row for every peer in the region
+    ///
+    /// The exit code does not depend on the verdict. The JSON output is that of GET /v1/fleet.
     #[arg(long)]
     all: bool,
     #[command(flatten)]

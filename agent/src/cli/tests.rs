@@ -59,7 +59,8 @@ fn help_examples_parse() {
     while let Some(command) = commands.pop() {
         commands.extend(command.get_subcommands().cloned());
         let help = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
-        let examples = help.lines().take_while(|line| !line.is_empty());
+        let examples = help.lines().skip_while(|&line| line != "Examples:");
+        let examples = examples.take_while(|line| !line.is_empty());
         for part in examples.flat_map(|line| line.split(['|', '&', ';', '<', '>', '#'])) {
             if part.trim().starts_with("weft ") && !part.contains(['\'', '"']) {
                 parse(part).map(drop).unwrap_or_else(|error| panic!("{part}: {error}"));
@@ -139,4 +140,47 @@ fn short_help_fits_in_60_lines() {
         let lines = sub.clone().render_help().to_string().lines().count();
         assert!(lines <= 60, "{} has {lines} lines", sub.get_name());
     }
+}
+
+#[test]
+fn help_groups_have_every_visible_command_once() {
+    let mut cli = Cli::command();
+    cli.build();
+    let visible = cli.get_subcommands().filter(|sub| !sub.is_hide_set());
+    let mut visible: Vec<_> = visible.map(clap::Command::get_name).collect();
+    let mut grouped: Vec<_> = help::GROUPS.iter().flat_map(|&(_, names)| names).copied().collect();
+    visible.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(grouped, visible, "update GROUPS in help.rs");
+}
+
+#[test]
+fn help_lists_commands_by_task_in_80_columns() {
+    let mut cli = help::grouped(Cli::command()).term_width(80);
+    for text in [cli.render_help().to_string(), cli.render_long_help().to_string()] {
+        for &(task, names) in help::GROUPS {
+            let (_, rest) = text.split_once(&format!("\n\n{task}:\n")).expect(task);
+            let listed = rest.lines().map_while(|line| line.split_whitespace().next());
+            assert_eq!(Vec::from_iter(listed), names, "{text}");
+        }
+        assert!(text.contains("Usage: weft") && text.contains("--version"), "{text}");
+    }
+}
+
+#[test]
+fn agent_short_help_has_the_essential_flags_and_long_help_has_all() {
+    let mut agent = Cli::command().find_subcommand("agent").expect("a subcommand").clone();
+    let (short, long) = (agent.render_help().to_string(), agent.render_long_help().to_string());
+    let flags = |help: &str| -> Vec<String> {
+        let rows = help.lines().filter(|row| row.starts_with("  -") || row.starts_with("      --"));
+        let names = rows.filter_map(|row| row.split_once("--")?.1.split([' ', '[']).next());
+        names.map(str::to_owned).collect()
+    };
+    assert_eq!(
+        flags(&short).join(" "),
+        "config help cluster name bind advertise seed key-file http http-token-file log"
+    );
+    assert!(short.contains("--help lists all"), "{short}");
+    let visible = agent.get_arguments().filter(|arg| !arg.is_hide_set());
+    assert_eq!(flags(&long).len(), visible.count(), "{long}");
 }

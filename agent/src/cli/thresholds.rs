@@ -17,9 +17,13 @@ const NOT_FOUND: u16 = 404;
 #[derive(Debug, Args)]
 pub(super) struct ThresholdArgs {
     /// Also require the verdict 'healthy': no peer is suspect or down, and no link is disconnected
+    ///
+    /// Exits 4 if the agent's release has no verdict.
     #[arg(long, help_heading = "Thresholds")]
     healthy: bool,
     /// Also require at least this many live peers, including the agent
+    ///
+    /// A suspect peer counts as live.
     #[arg(
         long,
         value_name = "N",

@@ -37,6 +37,8 @@ const NAMED_PEERS_MAX: usize = 8;
 ///
 /// Runs until Ctrl-C or --for. Peers that are silent or run an older release are listed. With
 /// --output json, each line is a response of POST /v1/trace that has something new.
+///
+/// Exits 4 if no peer traces the key.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -56,6 +58,8 @@ pub(super) struct TraceArgs {
     #[arg(long)]
     hex: bool,
     /// Stop after this time
+    ///
+    /// With 0s, prints the earlier records and any buffered events.
     #[arg(long = "for", value_name = "DURATION", value_parser = crate::config::duration::parse)]
     duration: Option<Duration>,
     #[command(flatten)]

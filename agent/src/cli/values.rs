@@ -68,6 +68,8 @@ pub(super) struct GetArgs {
     #[arg(long, conflicts_with = "output")]
     raw: bool,
     /// List the concurrent values of a key in a causal namespace, and the clock that covers them
+    ///
+    /// They are listed oldest first, with times in UTC. The clock of a missing key is 0.
     #[arg(long, conflicts_with = "raw")]
     siblings: bool,
     /// Read a strong value; --output json also shows its revision
@@ -145,12 +147,17 @@ pub(super) struct SetArgs {
     #[arg(value_name = "VALUE")]
     value: Option<String>,
     /// Time to live [default: no expiry]
+    ///
+    /// At most about 49 days for a replicated value. A strong value is deleted after at least this
+    /// long.
     #[arg(long, value_name = "DURATION", value_parser = crate::config::duration::parse_ttl)]
     ttl: Option<Duration>,
     /// Tag for use with `weft delete --tag`; repeatable
     #[arg(long = "tag", value_name = "TAG")]
     tags: Vec<String>,
     /// Wait until this many other replicas have the value
+    ///
+    /// The wait lasts up to 2 s.
     #[arg(long, value_name = "N")]
     acked: Option<usize>,
     /// Replace only the siblings that this clock from `weft get` covers

@@ -34,6 +34,13 @@ settings! {
     ///
     /// Databases 0 to 15 are the replicated namespaces redis0 to redis15. Reads are local, and one
     /// agent, the leader, executes all writes.
+    ///
+    /// The agent is not ready until it has loaded the databases, and exits 4 if it cannot open one.
+    /// Connections are not encrypted. The port defaults to 6379, and a non-loopback address
+    /// requires a password for every user, or --resp-insecure.
+    ///
+    /// A Unix socket gets its permissions from the umask, and is removed at exit. It replaces a
+    /// socket on which no process listens, but no other file.
     RESP = flag("resp", List, "ADDR"),
     /// An empty list disables the server.
     listen: Vec<String> = list(|text| match parse(text)? {
@@ -46,18 +53,25 @@ settings! {
     ///
     /// Each line has the form of a Redis ACL file, such as 'user default on >PASSWORD ~* &* +@all'.
     /// The file must not be group-writable or accessible to other users.
+    ///
+    /// Without it, clients need no password.
     USERS = flag("resp-users", Text, "FILE"),
     users: SecretConfig = text_or(SecretConfig::None, |path| {
         resolver.path(USERS, path.as_ref(), PathKind::Plain).map(SecretConfig::File)
     }) => print::secret_file(users);
     /// Allow a non-loopback --resp address without a password
-    INSECURE = flag("resp-insecure", Switch, "BOOL").advanced(),
+    ///
+    /// Any client can then read and change the databases and run scripts.
+    INSECURE = flag("resp-insecure", Switch, "BOOL"),
     insecure: bool = switch() => print::literal(insecure);
     /// Store database N in another replicated namespace; repeatable
     ///
     /// CODEC is the name of the codec that the namespace's other replicas use [default: raw].
     /// Values pass through unchanged. Use the same mapping on all agents.
-    DATABASE = flag("resp-database", List, "N=NAMESPACE[:CODEC]").advanced(),
+    ///
+    /// CODEC is required if the namespace contains a colon. Causal namespaces and those with a
+    /// merge function are refused.
+    DATABASE = flag("resp-database", List, "N=NAMESPACE[:CODEC]"),
     /// Mappings in the form `N=NAMESPACE:CODEC`.
     databases: Vec<String> = list(|text| {
         database(text).map(|(index, spec)| format!("{index}={}:{}", spec.name, spec.codec))
@@ -66,55 +80,75 @@ settings! {
     ///
     /// The voters store them, so their commands are linearizable and their locks stay exclusive in
     /// a partition. Use the same list on all agents, and see --voters.
+    ///
+    /// --resp-database cannot map them, and the settings for maxmemory, staleness, replicas and
+    /// keyspace events do not apply to them.
     STRONG_DATABASES = flag("resp-strong-databases", List, "N,..."),
     /// Database numbers, in decimal without leading zeros.
     strong_databases: Vec<String> = list(strong_database) => print::list(strong_databases);
     /// Size limit of all databases together [default: --replicated-limit]
-    MAXMEMORY = flag("resp-maxmemory", Text, "SIZE").advanced(),
+    ///
+    /// It cannot exceed an explicit --replicated-limit.
+    MAXMEMORY = flag("resp-maxmemory", Text, "SIZE"),
     max_memory: Option<u64> = optional(value::size)
         => print::optional(&max_memory.map(|max| max.map(format_size)), "replicated-limit");
     /// Behaviour at the limit: noeviction, allkeys-lru or volatile-lru [default: noeviction]
-    MAXMEMORY_POLICY = flag("resp-maxmemory-policy", Text, "POLICY").advanced(),
+    ///
+    /// With 'noeviction', commands that add data fail with -OOM. 'allkeys-lru' evicts the least
+    /// recently used keys, and 'volatile-lru' only those with a TTL.
+    MAXMEMORY_POLICY = flag("resp-maxmemory-policy", Text, "POLICY"),
     eviction: Eviction = text_or(Config::default().eviction, parse) => print::text(eviction);
     /// Refuse reads while this agent may lag by more than this [default: none]
     ///
     /// The agent also flushes the caches of tracking clients. The bound holds during a partition
     /// only with --horizon strict.
-    MAX_STALENESS = flag("resp-max-staleness", Text, "DURATION").advanced(),
+    MAX_STALENESS = flag("resp-max-staleness", Text, "DURATION"),
     max_staleness: Option<Duration> = optional(parse_millis)
         => print::optional(&max_staleness.map(|max| max.as_ref().map(print::millis)), "none");
     /// Other agents that must be reachable to accept a write [default: 0]
-    MIN_REPLICAS = flag("resp-min-replicas", Number, "COUNT").advanced(),
+    ///
+    /// It stops writes on the small side of a partition.
+    MIN_REPLICAS = flag("resp-min-replicas", Number, "COUNT"),
     min_replicas: usize = count(Config::default().min_replicas_to_write, 0)
         => print::literal(min_replicas);
     /// Keyspace events to publish, as in notify-keyspace-events [default: none]
-    KEYSPACE_EVENTS = flag("resp-keyspace-events", Text, "CLASSES").advanced(),
+    KEYSPACE_EVENTS = flag("resp-keyspace-events", Text, "CLASSES"),
     keyspace_events: Events = text_or(Config::default().keyspace_events, parse)
         => print::text(keyspace_events);
     /// Maximum number of client connections [default: 10000]
-    MAX_CLIENTS = flag("resp-max-clients", Number, "COUNT").advanced(),
+    ///
+    /// The agent raises its soft limit on open files to fit. If the hard limit is too low, it warns
+    /// and accepts fewer clients, to keep up to 256 descriptors for the mesh and the admin API.
+    MAX_CLIENTS = flag("resp-max-clients", Number, "COUNT"),
     max_clients: usize = count(Config::default().max_clients, 1) => print::literal(max_clients);
     /// Size limit of one request [default: 32MiB]
-    MAX_REQUEST = flag("resp-max-request", Text, "SIZE").advanced(),
+    ///
+    /// A larger request gets a protocol error, and its connection is closed.
+    MAX_REQUEST = flag("resp-max-request", Text, "SIZE"),
     max_request: usize = text_or(Config::default().max_request_bytes, size)
         => print_size(max_request);
     /// Size limit of one client's unsent replies and messages [default: 64MiB]
-    MAX_OUTPUT = flag("resp-max-output", Text, "SIZE").advanced(),
+    MAX_OUTPUT = flag("resp-max-output", Text, "SIZE"),
     max_output: usize = text_or(Config::default().max_output_bytes, size) => print_size(max_output);
     /// Size limit of all clients' buffers together [default: 512MiB]
-    MAX_BUFFERS = flag("resp-max-buffers", Text, "SIZE").advanced(),
+    MAX_BUFFERS = flag("resp-max-buffers", Text, "SIZE"),
     max_buffers: usize = text_or(Config::default().max_buffer_bytes, size)
         => print_size(max_buffers);
     /// Maximum number of keys that client tracking remembers [default: 1000000]
-    MAX_TRACKED_KEYS = flag("resp-max-tracked-keys", Number, "COUNT").advanced(),
+    ///
+    /// A full table invalidates the keys that it forgets.
+    MAX_TRACKED_KEYS = flag("resp-max-tracked-keys", Number, "COUNT"),
     max_tracked_keys: usize = count(Config::default().max_tracked_keys, 1)
         => print::literal(max_tracked_keys);
     /// Time after which a Lua script is stopped [default: 1s]
-    SCRIPT_TIMEOUT = flag("resp-script-timeout", Text, "DURATION").advanced(),
+    ///
+    /// This is processor time, and the script is rolled back. The agent's other Redis clients wait
+    /// while a script runs.
+    SCRIPT_TIMEOUT = flag("resp-script-timeout", Text, "DURATION"),
     script_timeout: Duration = text_or(Config::default().script_timeout, parse_millis)
         => print::text(&script_timeout.map(print::millis));
     /// Memory limit of the Lua interpreter [default: 64MiB]
-    SCRIPT_MEMORY = flag("resp-script-memory", Text, "SIZE").advanced(),
+    SCRIPT_MEMORY = flag("resp-script-memory", Text, "SIZE"),
     script_memory: usize = text_or(Config::default().script_memory_bytes, size)
         => print_size(script_memory);
 }

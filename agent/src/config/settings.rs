@@ -5,6 +5,7 @@
 //! 1. Add a row to the [`settings!`] table.
 //! 2. Pass it to the library in [`AgentConfig::mesh_builder`] or [`AgentConfig::gateway_builder`].
 //! 3. Add its line to the expected output in the tests at the end.
+//! 4. Run `scripts/docs.sh reference`.
 //!
 //! The settings of the Redis-protocol server are in [`resp`].
 
@@ -53,13 +54,16 @@ settings! {
 
     ["Identity"]
     /// Cluster name; peers of other clusters are ignored [default: weft]
-    CLUSTER = flag("cluster", Text, "NAME"),
+    CLUSTER = flag("cluster", Text, "NAME").essential(),
     cluster: ClusterName = text("weft", value::cluster) => print::text(cluster);
     /// Unique peer name, stable across restarts [default: the hostname]
     ///
     /// The default is HOSTNAME-PORT if the bind port is not 7946 or, with --broker, if the port of
     /// the admin API is not 7980.
-    NAME = flag("name", Text, "NAME"),
+    ///
+    /// If that port is 0 or off, the name is generated. Other peers track this peer's history by
+    /// its name.
+    NAME = flag("name", Text, "NAME").essential(),
     name: Option<PeerName> = optional(value::peer_name)
         => print::optional(name, "from the hostname");
     /// Region of this peer [default: none]
@@ -71,23 +75,35 @@ settings! {
 
     ["Regions"]
     /// Run one mesh per region, connected by gateways
+    ///
+    /// Set it on every peer. It requires --region.
     SEPARATE_REGIONS = flag("separate-regions", Switch, "BOOL"),
     separate_regions: bool = switch() => print::literal(separate_regions);
 
-    ["Network"]
+    ["Broker"]
     /// Redis, NATS or Kafka server to use instead of UDP [default: off]
     ///
     /// The URL starts with `redis://`, `nats://` or `kafka://`. Peers find each other through the
     /// broker, so --bind, --advertise, --seed and --multicast are errors. A broker on another host
     /// requires a key or --insecure. Other users can read flags, so pass a password in WEFT_BROKER,
     /// or append ?password_file=FILE.
+    ///
+    /// Paths in the URL are relative to the working directory. A rejected password or certificate
+    /// at startup exits 78. If the broker is unreachable for about five seconds, the agent starts
+    /// but is not ready until it connects. After a later failure it is unhealthy, and reconnects
+    /// indefinitely.
     BROKER = flag("broker", Text, "URL"),
     /// If set, the mesh uses no UDP and `bind` has no effect.
     broker: Option<SecretUrl> = url(broker::parse) => print::url(broker);
+
+    ["Network"]
     /// UDP address to listen on [default: 127.0.0.1:7946]
     ///
     /// :PORT listens on all IPv4 addresses, a port alone on 127.0.0.1, and an IP alone on port 7946.
-    BIND = flag("bind", Text, "IP:PORT"),
+    ///
+    /// `[::]:PORT` listens on both IP versions. A non-loopback address requires a key or
+    /// --insecure.
+    BIND = flag("bind", Text, "IP:PORT").essential(),
     bind: SocketAddr = text_or(BIND_DEFAULT, value::bind) => {
         let bind = bind.map(|addr| broker.value.is_none().then_some(addr));
         print::optional(&bind, "none, because of the broker")
@@ -95,27 +111,41 @@ settings! {
     /// Address that other peers send to [default: detected]
     ///
     /// Set it behind NAT or port mapping. It turns off automatic address correction.
-    ADVERTISE = flag("advertise", Text, "IP:PORT"),
+    ///
+    /// The port defaults to that of --bind. A wildcard, a multicast address and port 0 are errors.
+    ADVERTISE = flag("advertise", Text, "IP:PORT").essential(),
     advertise: Option<SocketAddr> = optional(|text| {
         let bind = resolver.text_or(BIND, BIND_DEFAULT, value::bind);
         value::reachable(text, bind.map_or(DEFAULT_PORT, |bind| bind.value.port()))
     }) => print::optional(advertise, "from the bind address");
     /// Peer to join: HOST[:PORT], IP[:PORT] or file:PATH; repeatable
     ///
-    /// Hostnames are resolved periodically, so a seed may start later. A seed file has one seed per
+    /// Hostnames are resolved every 30 s, so a seed may start later. A seed file has one seed per
     /// line and is also reread periodically.
-    SEED = flag("seed", List, "SEED").unsplit_if(value::is_one_seed),
+    ///
+    /// The default port is 7946, and a port alone means loopback. A seed needs its port if it
+    /// follows a file in the same flag, or is a name of 16 or more characters without a dot. A
+    /// hostname that does not resolve causes a warning in the log and in `weft status`.
+    SEED = flag("seed", List, "SEED").unsplit_if(value::is_one_seed).essential(),
     seeds: Vec<String> = list(|text| resolver.seed(SEED, text)) => print::list(seeds);
     /// Live members, including this peer, needed to become ready [default: 1]
     ///
     /// Without it, a peer that reaches none of its seeds becomes ready alone after 10 s. Losing
     /// members later does not make the peer unready.
+    ///
+    /// Replicated values and Redis databases are served only once the number has been reached.
     MIN_MEMBERS = flag("min-members", Number, "COUNT"),
     min_members: usize = text_or(1, value::member_count) => print::literal(min_members);
     /// Multicast group for discovery and delivery [default: off]
+    ///
+    /// For example 239.255.7.9:7946. It must have the IP version of --bind. Peers that have not
+    /// confirmed multicast reception are reached by unicast.
     MULTICAST = flag("multicast", Text, "GROUP:PORT"),
     multicast: MulticastConfig = text("off", value::multicast) => print::text(multicast);
     /// Multicast interface, by name or address; repeatable [default: all]
+    ///
+    /// The agent checks the interfaces every second, joins the group on new or recreated ones, and
+    /// warns while no other host can receive its multicast.
     MULTICAST_INTERFACE = flag("multicast-interface", List, "NAME"),
     multicast_interfaces: Vec<String> = list(value::interface) => print::list(multicast_interfaces);
     KEY = secret("key") => print::secret(keys);
@@ -124,9 +154,11 @@ settings! {
     /// The first key encrypts outgoing packets, and all keys decrypt. The file must not be
     /// group-writable or accessible to other users. Generate a key with `weft keys new`. WEFT_KEY
     /// can supply a key instead; there is no flag for it, because other users can read flags.
-    KEY_FILE = flag("key-file", Text, "FILE"),
+    KEY_FILE = flag("key-file", Text, "FILE").essential(),
     keys: SecretConfig = secret(KEY) => print::secret_file(keys);
     /// Allow a non-loopback address or broker without encryption
+    ///
+    /// Anyone on the network, or any client of the broker, can then read and forge packets.
     INSECURE = flag("insecure", Switch, "BOOL"),
     insecure: bool = switch() => print::literal(insecure);
     /// Horizon policy: available or strict [default: available]
@@ -142,13 +174,13 @@ settings! {
     /// 'local' suits round trips of up to 10 ms, 'lan' up to 100 ms and 'wan' up to 500 ms. A slower
     /// profile tolerates longer pauses and detects a crash later. Use the same one on all peers,
     /// because the fastest profile in a mesh decides when a peer is down.
-    FAILURE_DETECTOR = flag("failure-detector", Text, "PROFILE").advanced(),
+    FAILURE_DETECTOR = flag("failure-detector", Text, "PROFILE"),
     failure_detector: FailureDetector = text_or(FailureDetector::default(), value::failure_detector)
         => print::text(failure_detector);
     /// Interval between probes of other peers, 100ms to 10s [default: from the profile]
     ///
     /// Use at least four times the longest round trip.
-    PROBE_INTERVAL = flag("probe-interval", Text, "DURATION").advanced(),
+    PROBE_INTERVAL = flag("probe-interval", Text, "DURATION"),
     probe_interval: Option<Duration> = optional(value::probe_interval) => {
         let interval = probe_interval.map(|time| time.map(weft::text::duration::format));
         print::optional(&interval, "from the profile")
@@ -165,6 +197,8 @@ settings! {
     /// applications that merge siblings with that resolver, which the agent cannot run. 'codec=NAME'
     /// gives the applications' codec, such as json. 'region=NAME', once for each region, keeps the
     /// values within those regions.
+    ///
+    /// The agent is not ready until it has copied the values.
     REPLICATED = flag("replicated", List, "NAMESPACE"),
     replicated: Vec<String> = renamed(HELD, |name| resolver.list(name, replicated::normalize))
         => print::list(replicated);
@@ -173,6 +207,9 @@ settings! {
     /// Snapshots let values survive a restart of all replicas. They are written once a minute and
     /// at shutdown, and restored at startup. Sinks and gateways keep their state there too. Use one
     /// directory per agent.
+    ///
+    /// A crash of all replicas loses the changes since the last snapshot. The agent locks the
+    /// directory, which must not be writable by other users.
     REPLICATED_DIR = flag("replicated-dir", Text, "DIR"),
     replicated_dir: Option<PathBuf> = renamed(HELD_DIR, |name| {
         let kind = PathKind::SnapshotDirectory;
@@ -182,6 +219,9 @@ settings! {
     ///
     /// For example 512MiB, 512MB or 1.5GiB. Use the same limit on all replicas. At the limit,
     /// writes fail and nothing is evicted. The default rises to a higher --resp-maxmemory.
+    ///
+    /// Keys, values and 120 bytes per entry count. A replica with a lower limit than all others is
+    /// rejected.
     REPLICATED_LIMIT = flag("replicated-limit", Text, "SIZE"),
     /// In bytes.
     replicated_limit: u64 = renamed(HELD_LIMIT, |name| resolver.text(name, "256MiB", value::size))
@@ -193,12 +233,19 @@ settings! {
     /// Set it with --strong-dir on one, three or five agents, such as a,b,c on each of a, b and c.
     /// Other peers need neither. The list only creates the group; change the voters afterwards with
     /// `weft strong`.
+    ///
+    /// The group forms once all voters run with the same list. There can be at most seven, and an
+    /// even number causes a warning.
     VOTERS = flag("voters", List, "NAMES"),
     /// Peer names of the first voters of strong mode. Empty unless this peer is a voter.
     voters: Vec<String> = list(value::voter) => print::list(voters);
     /// Directory for this voter's log and state [default: none]
     ///
     /// Use one directory per agent, on a local disk. Never copy it or restore it from a copy.
+    ///
+    /// It is created if it is missing. The agent exits 78 if it is not writable, and 4 if it is
+    /// corrupt, in use or another voter's. A later disk error stops only the voter, and `weft
+    /// status` gives the cause: repair the disk and restart the agent.
     STRONG_DIR = flag("strong-dir", Text, "DIR"),
     strong_dir: Option<PathBuf> = optional(|path| match path {
         "" => Err("the path is empty: name a directory".to_owned()),
@@ -215,9 +262,14 @@ settings! {
     ///
     /// The gateways of all linked regions use the same broker, and need neither --gateway nor an
     /// address in --link. It can differ from --broker.
+    ///
+    /// It serves every link that has no address.
     GATEWAY_BROKER = flag("gateway-broker", Text, "URL"),
     gateway_broker: Option<SecretUrl> = url(broker::parse) => print::url(gateway_broker);
     /// Region to link to, with an optional HOST:PORT to dial; repeatable
+    ///
+    /// To dial several gateways, repeat the region: us=a:7990,us=b:7990. Links require --region,
+    /// --separate-regions, --carry and a key, and also --gateway, --gateway-broker or an address.
     LINK = flag("link", List, "REGION[=ADDR]"),
     /// Linked regions, each with an optional gateway address, as in `us=gw.us.example:7990`.
     links: Vec<String> = list(value::link) => print::list(links);
@@ -230,39 +282,49 @@ settings! {
     ///
     /// The format is 'NAMESPACE PATTERN = REGION...', where the pattern is optional. For example,
     /// 'users vip/* = us ap'.
+    ///
+    /// No region means only the local one, and * means all. A replicated namespace cannot have a
+    /// scope; use its option 'region=NAME'.
     SCOPE = flag("scope", List, "RULE").unsplit_if(value::is_one_scope),
     scopes: Vec<String> = list(value::scope) => print::list(scopes);
     /// Maximum replication lag of this region's databases [default: 0s]
     ///
     /// The gateway repeats invalidations from other regions after this delay, to remove values that
     /// were loaded from a lagging database replica.
+    ///
+    /// Set it on all gateways of the region.
     SOURCE_LAG = flag("source-lag", Text, "DURATION"),
     source_lag: Duration = text_or(Duration::ZERO, duration::parse)
         => print::text(&source_lag.map(print::millis));
     /// Age beyond which a pushed value is sent to other regions as an invalidation [default: 5m]
-    PUSH_TTL = flag("push-ttl", Text, "DURATION").advanced(),
+    PUSH_TTL = flag("push-ttl", Text, "DURATION"),
     push_ttl: Duration = text_or(GATEWAY_PERIOD_DEFAULT, duration::parse)
         => print::duration(push_ttl);
     /// Interval of anti-entropy with other regions, at least 100ms [default: 5m]
-    COMPARE_EVERY = flag("compare-every", Text, "DURATION").advanced(),
+    COMPARE_EVERY = flag("compare-every", Text, "DURATION"),
     compare_every: Duration = text_or(GATEWAY_PERIOD_DEFAULT, value::compare_interval)
         => print::duration(compare_every);
     /// Live members that the gateway needs to vouch for its region [default: 1]
     ///
     /// With fewer, counting this peer, it reports neither the region's lag nor the `applied` stage.
-    GATEWAY_MIN_MEMBERS = flag("gateway-min-members", Number, "COUNT").advanced(),
+    GATEWAY_MIN_MEMBERS = flag("gateway-min-members", Number, "COUNT"),
     gateway_min_members: usize = text_or(1, value::member_count)
         => print::literal(gateway_min_members);
     LINK_KEY = secret("link-key") => print::secret(link_key);
     /// File with encryption keys for links [default: the mesh key]
     ///
     /// A line 'REGION KEY' applies to one link, and a line 'KEY' to all others.
+    ///
+    /// Every link needs a key, which must be the same at both ends. WEFT_LINK_KEY can supply the
+    /// contents instead.
     LINK_KEY_FILE = flag("link-key-file", Text, "FILE"),
     link_key: SecretConfig = secret(LINK_KEY) => print::secret_file(link_key);
 
     ["Admin"]
     /// TCP address of the admin API, or off [default: 127.0.0.1:7980]
-    HTTP = flag("http", Text, "IP:PORT"),
+    ///
+    /// The port defaults to 7980. A non-loopback address requires a token or --http-insecure.
+    HTTP = flag("http", Text, "IP:PORT").essential(),
     http: HttpListen = text_or(HttpListen::At(HTTP_DEFAULT), value::http) => print::text(http);
     HTTP_TOKEN = secret("http-token") => print::secret(http_token);
     /// File with the bearer token for the admin API [default: none]
@@ -270,7 +332,10 @@ settings! {
     /// Without a token, only root and the agent's user on this host can make changes, read values
     /// or watch. The file must not be group-writable or accessible to other users. WEFT_HTTP_TOKEN
     /// can supply the token instead.
-    HTTP_TOKEN_FILE = flag("http-token-file", Text, "FILE"),
+    ///
+    /// With a token, every TCP request must send it, except health checks and those of the
+    /// dashboard.
+    HTTP_TOKEN_FILE = flag("http-token-file", Text, "FILE").essential(),
     http_token: SecretConfig = secret(HTTP_TOKEN) => print::secret_file(http_token);
     /// Allow a non-loopback admin address without a token
     ///
@@ -281,24 +346,36 @@ settings! {
     ///
     /// The format is `https://HOST[:PORT]`. Requests with any other host name are rejected to
     /// prevent DNS rebinding. IP addresses and localhost are always accepted.
-    HTTP_ORIGIN = flag("http-origin", List, "URL").advanced(),
+    HTTP_ORIGIN = flag("http-origin", List, "URL"),
     /// Origins of the admin API, in normalised form.
     http_origins: Vec<String> = list(value::origin) => print::list(http_origins);
+
+    ["Health"]
     /// Success rate of waits for other regions below which /health fails [default: 0.95]
-    HEALTH_MIN_SUCCESS_RATE = flag("health-min-success-rate", Fraction, "FRACTION").advanced(),
+    ///
+    /// It covers the last five minutes. Give a number from 0 to 1, or a percentage such as 95%. 0
+    /// turns the rule off.
+    HEALTH_MIN_SUCCESS_RATE = flag("health-min-success-rate", Fraction, "FRACTION"),
     health_min_success_rate: f64 = text_or(HealthRules::default().success_rate, value::fraction)
         => print::literal(health_min_success_rate);
     /// Number of pending waits for other regions above which /health fails [default: 1000]
-    HEALTH_MAX_PENDING = flag("health-max-pending", Number, "COUNT").advanced(),
+    HEALTH_MAX_PENDING = flag("health-max-pending", Number, "COUNT"),
     health_max_pending: u64 = text_or(HealthRules::default().pending, |text| {
         value::count(text, 0).map(|count| count as u64)
     }) => print::literal(health_max_pending);
     /// Mean duration of waits for other regions above which /health fails [default: 5s]
-    HEALTH_MAX_LATENCY = flag("health-max-latency", Text, "DURATION").advanced(),
+    ///
+    /// It covers the successful waits of the last five minutes.
+    HEALTH_MAX_LATENCY = flag("health-max-latency", Text, "DURATION"),
     health_max_latency: Duration = text_or(HealthRules::default().latency, duration::parse_timeout)
         => print::duration(health_max_latency);
+
+    ["Logging"]
     /// Log level (error, warn, info, debug, trace) or TARGET=LEVEL,... [default: info]
-    LOG = flag("log", Text, "FILTER"),
+    ///
+    /// 'off' disables logging. Logs go to stderr, and are coloured on a terminal unless NO_COLOR is
+    /// set. If the reader stalls, lines are dropped instead of blocking the agent.
+    LOG = flag("log", Text, "FILTER").essential(),
     log: String = text("info", value::log_filter) => print::text(log);
     /// Log format: text or json [default: text]
     LOG_FORMAT = flag("log-format", Text, "FORMAT"),
@@ -365,7 +442,9 @@ impl Flags {
 
 impl Args for Flags {
     fn augment_args(command: Command) -> Command {
-        command.args(Self::declarations().iter().map(Declaration::arg))
+        command
+            .args(Self::declarations().iter().map(Declaration::arg))
+            .after_help("These are the flags for a first deployment; --help lists all flags.")
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -586,6 +665,7 @@ mod tests {
 
     use super::*;
     use crate::config::load;
+    use crate::reference;
 
     #[derive(Parser)]
     struct CommandLine {
@@ -596,6 +676,36 @@ mod tests {
     fn flags(args: &[&str]) -> Layer {
         let line = CommandLine::try_parse_from(["weft"].iter().chain(args)).expect("valid flags");
         line.settings.layer().expect("valid lists")
+    }
+
+    fn reference_row(flag: Declaration) -> [String; 3] {
+        let Declaration { setting, value_name, .. } = flag;
+        let help = flag.arg().get_long_help().expect("a help text").to_string();
+        let (mut text, default) = reference::describe(&help);
+        for alias in ALIASES.iter().filter(|alias| alias.renamed_to == Some(setting.key)) {
+            text += &format!(" Alias: `{alias}`.");
+        }
+        let default = match setting.shape {
+            Switch => "`false`".to_owned(),
+            List if default.is_empty() => "none".to_owned(),
+            _ => default,
+        };
+        [format!("`{setting} <{value_name}>`"), default, text]
+    }
+
+    #[test]
+    fn settings_reference_is_current() {
+        const PAGE: &str = "docs/reference/configuration.md";
+        for heading in BTreeSet::from_iter(declarations().map(|flag| flag.heading)) {
+            let flags = declarations().filter(|it| it.heading == heading && !it.setting.is_secret);
+            let rows = flags.map(reference_row);
+            let table = reference::table(["Setting", "Default", "Description"], rows);
+            reference::assert_block_current(PAGE, heading, &table);
+        }
+        let page = reference::read(PAGE);
+        for variable in all().filter(|setting| setting.is_secret).map(Setting::variable) {
+            assert!(page.contains(&format!("`{variable}`")), "name {variable} in its file's help");
+        }
     }
 
     #[test]

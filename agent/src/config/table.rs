@@ -75,7 +75,7 @@ pub(super) struct Declaration {
     /// The lines of a doc comment.
     help: &'static [&'static str],
     pub(super) value_name: &'static str,
-    is_advanced: bool,
+    is_essential: bool,
     is_one_item: fn(&[String]) -> bool,
 }
 
@@ -86,7 +86,7 @@ pub(super) const fn flag(key: &'static str, shape: Shape, value_name: &'static s
         heading: "",
         help: &[],
         value_name,
-        is_advanced: false,
+        is_essential: false,
         is_one_item: |_| false,
     }
 }
@@ -99,9 +99,9 @@ pub(super) const fn secret(key: &'static str) -> Declaration {
 }
 
 impl Declaration {
-    /// Omits the flag from `-h`.
-    pub(super) const fn advanced(self) -> Self {
-        Self { is_advanced: true, ..self }
+    /// Shows the flag in `-h`, which has only those that a first deployment needs.
+    pub(super) const fn essential(self) -> Self {
+        Self { is_essential: true, ..self }
     }
 
     /// Keeps an occurrence of a list flag in one piece if `is_one_item` returns true for its
@@ -139,8 +139,8 @@ impl Declaration {
         let lines: Vec<_> = self.help.iter().map(|line| line.trim()).collect();
         let paragraphs: Vec<_> = lines.split(|line| line.is_empty()).map(|p| p.join(" ")).collect();
         let arg = arg.help(&paragraphs[0]).help_heading(self.heading);
-        let arg = arg.hide_short_help(self.is_advanced);
-        if paragraphs.len() > 1 { arg.long_help(paragraphs.join("\n\n")) } else { arg }
+        // Without a long help, the manual page would not describe a flag that `-h` omits.
+        arg.hide_short_help(!self.is_essential).long_help(paragraphs.join("\n\n"))
     }
 
     /// Adds the flag to `layer`, if it was given.

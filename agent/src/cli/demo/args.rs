@@ -20,7 +20,7 @@ const KEYS_MAX: u64 = 10_000_000;
 /// Beyond this exponent, nearly every access is to the same key.
 const ZIPF_MAX: f64 = 5.0;
 
-/// Run a local mesh, kill a peer, and check that no invalidations are lost.
+/// Run a local mesh, kill a peer, and check for lost invalidations.
 ///
 /// Starts several processes on 127.0.0.1, each with its own cache of one shared database file. Each
 /// process reads and writes keys, and every write publishes an invalidation. Partway through, one
@@ -34,9 +34,26 @@ const ZIPF_MAX: f64 = 5.0;
 /// With --dashboard, the peers instead run until Ctrl-C and nothing is checked. The demo prints a
 /// link to the live dashboard, and kills and restarts one peer after another. The fleet also has
 /// Redis servers, a link to a second region and, in builds with strong mode, a Raft group.
+///
+/// The demo removes its processes and files on exit.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_long_help = format!(
-    "Examples:
+    "Report:
+  lost         invalidations that a running peer needed and never applied
+  unsent       invalidations that had reached no other peer when their publisher was killed
+  before join  invalidations that the restarted peer did not need, because its cache was empty
+  stale        cached values that differ from the database, except through unsent invalidations
+  duplicates   invalidations applied more than once
+  wrong        applied invalidations that match nothing published
+  unwatched    invalidations that the demo was too slow to record
+  flushes      times a peer cleared entries because it could not recover invalidations
+  settled      time from the last write until every peer had caught up
+  latency      time from publishing an invalidation to applying it
+
+A run passes if lost, stale, wrong and unwatched are 0 and it settles within 10 s. In JSON, `ok` \
+is then true, unsent is `untold`, and `stale_untold` counts the values that those left stale.
+
+Examples:
   weft demo
   weft demo --dashboard
   weft demo --peers 3 --seconds 5 --rate 500
@@ -54,11 +71,13 @@ pub(crate) struct DemoArgs {
           value_parser = clap::value_parser!(u64).range(SECONDS_MIN..=SECONDS_MAX))]
     pub(super) seconds: u64,
     /// Writes (and so invalidations) per second on each peer; 200 with --dashboard
+    ///
+    /// At most 100,000. The product of peers, seconds and rate must not exceed 10 million.
     #[arg(long, default_value_t = 2_000, default_value_if("dashboard", "true", "200"),
           value_name = "N",
           value_parser = RangedU64ValueParser::<u32>::new().range(1..=RATE_MAX))]
     pub(super) rate: u32,
-    /// Number of distinct keys
+    /// Number of distinct keys; at most 10 million
     #[arg(long, default_value_t = 100_000, value_name = "N", conflicts_with = "trace",
           value_parser = RangedU64ValueParser::<u32>::new().range(1..=KEYS_MAX))]
     pub(super) keys: u32,
@@ -76,6 +95,13 @@ pub(crate) struct DemoArgs {
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(super) seed: u64,
     /// Run until Ctrl-C, and print a link to the live dashboard
+    ///
+    /// The peers have the caches users, products and carts. The key user:42 changes often, which
+    /// makes it good to trace. The Redis servers have no password. --seconds and --trace do not
+    /// apply.
+    ///
+    /// With --output json, each line has an `event`: `ready` (with `url`, `agent`, `redis` and
+    /// `pids`), `killed` (`peer`, `pid`, `restart_in_ms`) or `restarted` (`peer`, `pid`).
     #[arg(long, conflicts_with_all = ["seconds", "trace"])]
     pub(super) dashboard: bool,
     /// Seconds between kills, for half of which the peer stays down; 0 kills none

@@ -31,6 +31,16 @@ fn examples(lines: &[&str]) -> String {
 /// Copies every type with its TTL, and then compares both sides. Keys of the same name are
 /// replaced, other keys stay, and the source is only read. Exits 1 after naming each key that was
 /// not copied. Running it again copies only what differs.
+///
+/// A URL is `redis://[USER:PASSWORD@]HOST:PORT[/DB]`, `rediss://...` or `unix:PATH`. Percent-encode
+/// special characters in the password, and set SSL_CERT_FILE for a private certificate authority.
+/// The source's user needs `+@read +info +select`. Redis Cluster is refused.
+///
+/// A large key is held in memory and first built as weft-copy:ID, which expires two minutes after
+/// an interruption. The command waits up to 30 s for a server that is unreachable or loading. It
+/// exits 3 if a server is unreachable, and 4 if it refuses the user or a Redis source has
+/// restarted. The JSON output counts the keys that were `copied`, `verified` and `failed`, and the
+/// `other` keys in the target.
 #[derive(Debug, Args)]
 #[command(after_long_help = examples(&[IMPORT, EXPORT]))]
 pub(super) struct RedisArgs {
@@ -54,6 +64,8 @@ struct Servers {
     #[arg(value_name = "URL")]
     url: String,
     /// Address or URL at which an agent serves the Redis protocol
+    ///
+    /// If the server's URL names a database, this one can name another.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6380")]
     resp: String,
     /// Output format of the summary

@@ -14,6 +14,9 @@ use crate::http::types::strong::{VotersRequest, VotersResponse};
 ///
 /// The voters are the agents started with --voters and --strong-dir. They store strong values and
 /// locks, and serve them while a majority of them works.
+///
+/// Use any agent of the mesh. A change needs a working majority before and after it. After exit
+/// code 5, check `weft strong status` before repeating it.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

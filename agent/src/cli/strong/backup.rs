@@ -24,6 +24,8 @@ const BEGINNING_BYTES: u64 = 32 << 10;
 /// The file is a consistent copy of the state, for `weft strong recover --from`. It replaces an
 /// existing file only once it is complete, and keeps a backup that is newer or of another group as
 /// FILE.GROUP-REVISION. It is not encrypted, and only its owner can read it.
+///
+/// The JSON output has `file` and `bytes`.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:\n  weft strong backup /var/backups/weft.backup\n\n{EXIT_CODES_HELP}"

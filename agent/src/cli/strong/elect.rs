@@ -26,6 +26,9 @@ const OBSERVE_WAIT: Duration = Duration::from_secs(5);
 /// same name, and VALUE is shown to observers.
 ///
 /// With a command, runs it while leading and resigns when it ends, exactly as `weft lock` does.
+///
+/// VALUE has at most 1 KiB. The JSON output has `name`, `value` and `token`. With a command, the
+/// token is printed on stderr.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -47,6 +50,9 @@ pub(in crate::cli) struct ElectArgs {
     #[arg(value_name = "COMMAND", last = true)]
     command: Vec<OsString>,
     /// Print the current leader and each later one, instead of campaigning
+    ///
+    /// A leader that is quickly replaced can be skipped. Fails if the group stays unavailable for
+    /// --timeout.
     #[arg(long, conflicts_with_all = ["value", "command", "ttl", "wait", "no_wait"])]
     observe: bool,
     /// With --observe, exit after this many lines

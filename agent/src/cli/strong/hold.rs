@@ -37,6 +37,11 @@ const GRACE_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug, Args)]
 pub(super) struct HoldArgs {
     /// Time after which the lock passes on if this process stops renewing it; 2s to 5m
+    ///
+    /// The lock is renewed three or four times in this period. It is relied on for 80% of the
+    /// period after the last acknowledged renewal was sent, including time in suspend. The default
+    /// survives an outage of about 4.5 s; a longer time delays the next holder after a crash. A
+    /// waiter whose request expires joins the end of the queue again.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::config::duration::parse)]
     ttl: Duration,
     /// Exit 1 at once if the lock is taken
@@ -46,6 +51,9 @@ pub(super) struct HoldArgs {
     #[arg(long, value_name = "DURATION", value_parser = crate::config::duration::parse)]
     wait: Option<Duration>,
     /// Keep the lock this long for processes that the command leaves behind, and then end them
+    ///
+    /// The time is 2 s if the command was interrupted. The processes get SIGTERM, and SIGKILL 2 s
+    /// later. That includes daemons, so start those through a service manager.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::config::duration::parse)]
     linger: Duration,
     #[command(flatten)]

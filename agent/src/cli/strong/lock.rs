@@ -22,6 +22,16 @@ use crate::cli::exit::{EXIT_CODES_HELP, Failure, USAGE};
 ///
 /// Needs voters in the mesh (see `weft agent --voters`). Without a majority of them, the command is
 /// not started, and `weft lock` fails after --timeout. Once queued, it waits through outages.
+///
+/// Locks are not reentrant. Signals that were ignored at the start, as under nohup, are not
+/// forwarded, and Ctrl-Z is refused while the command runs. During the wait, SIGINT, SIGTERM,
+/// SIGHUP and SIGQUIT leave the queue, and the other forwarded signals are ignored.
+///
+/// After a loss, SIGKILL follows SIGTERM by a tenth of --ttl, at most 5 s, and the exit code is 6.
+/// A process can outlive the lock if it belongs to another user, as under sudo; if it is a daemon,
+/// on macOS or after the supervisor process was killed; if it is in another process group and there
+/// is no /proc; or if `weft lock` and its supervisor are both killed or stopped. A request that was
+/// already sent can also arrive late.
 #[derive(Debug, Args)]
 #[command(override_usage = "weft lock [OPTIONS] <NAME> -- <COMMAND>...", after_long_help = format!(
     "Examples:

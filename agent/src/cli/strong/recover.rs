@@ -20,6 +20,10 @@ use crate::http::types::SCHEMA;
 ///
 /// This can lose acknowledged writes: those that the survivor had not received, or all since the
 /// backup. It also ends all locks. If a majority of the voters can be restarted, do that instead.
+///
+/// No lock is granted for five minutes. Revisions and fencing tokens of the new group are higher
+/// than the old ones, unless the host's clock is wrong. The JSON output has `name`, `group`,
+/// `revision` and `keys`.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

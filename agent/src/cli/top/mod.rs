@@ -39,6 +39,8 @@ const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 /// and reconnects.
 ///
 /// With --once or --output json, or if stdout is not a terminal, prints one snapshot and exits.
+///
+/// The JSON output is that of GET /v1/fleet. Set NO_COLOR to disable colours.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Keys:

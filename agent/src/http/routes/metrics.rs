@@ -238,14 +238,50 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::reference;
     use crate::telemetry::namespace_cap::NamespaceCap;
     use weft::Metrics;
     use weft::inspect::{LinkSummary, Summary};
     use weft::{CacheStats, ReplicatedMetrics};
 
-    /// The metrics reference, which must list exactly the exported metrics.
-    const REFERENCE: &str =
-        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md"));
+    const PAGE: &str = "docs/reference/metrics.md";
+
+    /// The tables of the reference, each with the prefixes of its metrics after `weft_`. The
+    /// longest matching prefix decides.
+    const TABLES: &[(&str, &[&str])] = &[
+        ("health", &["ready", "health", "findings", "members", "mesh_", "horizon_", "stamps_"]),
+        ("caches", &["cache_", "housekeeping_", "value_"]),
+        (
+            "publishing",
+            &["records_", "batch", "publish_", "window_", "outstanding_", "receivers_", "queue_"],
+        ),
+        (
+            "repair",
+            &[
+                "repair",
+                "batches_repaired",
+                "records_missing",
+                "pulls_",
+                "flushes_",
+                "streams_",
+                "log_",
+            ],
+        ),
+        (
+            "network",
+            &["packet", "sections_", "socket_", "send_", "kernel_", "multicast", "directory_"],
+        ),
+        ("broker", &["broker_"]),
+        ("sinks", &["sink_"]),
+        ("acknowledgements", &["acks_"]),
+        ("watchers", &["watch"]),
+        ("replicated", &["held_", "snapshot_"]),
+        ("redis", &["resp_"]),
+        #[cfg(feature = "strong")]
+        ("strong", &["strong_"]),
+        ("regions", &["operations_", "region_"]),
+        ("process", &["process_", "build_", "log_events_", "namespaces_"]),
+    ];
 
     /// Returns every metric family that a process with a cache can export.
     fn all_families() -> Vec<Family> {
@@ -314,7 +350,8 @@ mod tests {
     #[test]
     #[ignore = "needs promtool"]
     fn documented_expressions_pass_promtool() {
-        let tables = REFERENCE.split_once("## Rates").expect("the reference has a Rates section").1;
+        let page = reference::read(PAGE);
+        let tables = page.split_once("## Rates").expect("the reference has a Rates section").1;
         let expressions = tables.lines().filter(|line| line.starts_with('|')).filter_map(|line| {
             let code = line.split('`').nth(1)?;
             Some(code.replace("\\|", "|")) // Markdown tables escape pipes
@@ -333,7 +370,7 @@ mod tests {
     }
 
     /// Formats a metric family as its row in the reference.
-    fn row(family: &Family) -> String {
+    fn row(family: &Family) -> [String; 3] {
         let kind = match family.kind {
             MetricKind::Counter => "counter",
             MetricKind::Gauge => "gauge",
@@ -344,24 +381,33 @@ mod tests {
         let labels: BTreeSet<&str> = labels.map(|(label, _)| *label).collect();
         let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
         let by = if labels.is_empty() { "" } else { ", by " };
-        let meaning = family.help.trim_end_matches('.');
-        format!("| `{}` | {kind}{by}{} | {meaning} |", family.name, labels.join(" and "))
+        let meaning = reference::markdown(family.help.trim_end_matches('.'));
+        [format!("`{}`", family.name), format!("{kind}{by}{}", labels.join(" and ")), meaning]
+    }
+
+    fn table_of(family: &Family) -> &'static str {
+        let name = family.name.trim_start_matches("weft_");
+        let matches = TABLES.iter().flat_map(|&(table, prefixes)| {
+            let matching = prefixes.iter().filter(move |&&prefix| name.starts_with(prefix));
+            matching.map(move |prefix| (prefix.len(), table))
+        });
+        matches.max().unwrap_or_else(|| panic!("add a prefix of {name} to TABLES")).1
     }
 
     #[test]
-    fn reference_lists_exactly_the_exported_metrics() {
-        let exported: BTreeSet<String> = all_families().iter().map(row).collect();
-        let is_metric = |line: &&str| {
-            ["counter", "gauge", "histogram"]
-                .iter()
-                .any(|kind| line.contains(&format!("` | {kind}")))
-        };
-        let is_built = |line: &&str| cfg!(feature = "strong") || !line.contains("`weft_strong_");
-        let rows = REFERENCE.lines().filter(is_metric).filter(is_built);
-        let listed: BTreeSet<String> = rows.map(str::to_owned).collect();
-        let missing: Vec<_> = exported.difference(&listed).collect();
-        let unknown: Vec<_> = listed.difference(&exported).collect();
-        assert!(missing.is_empty() && unknown.is_empty(), "add {missing:#?}, drop {unknown:#?}");
+    fn metrics_reference_is_current() {
+        let families = all_families();
+        for &(name, _) in TABLES {
+            let rows = families.iter().filter(|family| table_of(family) == name).map(row);
+            let table = reference::table(["Name", "Type", "Description"], rows);
+            reference::assert_block_current(PAGE, name, &table);
+        }
+        // tests/compat takes any such row as proof that the metric is exported.
+        let page = reference::read(PAGE);
+        let kinds = ["` | counter", "` | gauge", "` | histogram"];
+        let rows = page.lines().filter(|line| kinds.iter().any(|&kind| line.contains(kind)));
+        let rows = rows.filter(|line| cfg!(feature = "strong") || !line.contains("`weft_strong_"));
+        assert_eq!(rows.count(), families.len(), "{PAGE} has rows outside its generated tables");
     }
 
     #[test]

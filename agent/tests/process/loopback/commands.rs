@@ -471,6 +471,7 @@ fn agent_address_may_omit_the_scheme_or_host() {
 fn help_version_and_completions_are_commands() {
     let stdout = |args: &[&str]| clean_stdout(&weft(args));
     assert_eq!(stdout(&["help"]), stdout(&["--help"]));
+    assert!(stdout(&["--help"]).contains("\n\nRun peers:\n  agent "));
     assert_eq!(stdout(&["help", "keys", "add"]), stdout(&["keys", "add", "--help"]));
     assert_eq!(stdout(&["version"]), stdout(&["--version"]));
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {

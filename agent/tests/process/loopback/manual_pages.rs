@@ -25,6 +25,8 @@ fn man_writes_a_page_for_every_visible_command() {
     let top = page("weft-top").unwrap();
     assert!(top.contains(".nf\nweft top\nweft top \\-\\-once\n"), "{top}");
     assert!(top.contains(".TP\n\\fB130\\fR\ninterrupted") && top.contains("WEFT_AGENT"), "{top}");
+    // `-h` omits this flag.
+    assert!(page("weft-agent").unwrap().contains("Availability zone of this peer"));
     assert!(page("weft-keys-add").is_ok() && page("weft-demo-peer").is_err());
 
     let file = dir.join("weft.1");
