@@ -95,6 +95,9 @@ from_conda() {
   ln -sf "../$1/bin/$1" "$tools/bin"
 }
 from_conda actionlint actionlint=1.7
+from_conda lychee lychee=0.23.0
+from_conda mdbook mdbook=0.5.2
+from_conda mdbook-mermaid mdbook-mermaid=0.17.0
 from_conda weed seaweedfs=4.18 # the S3 server of the tests
 
 # The pinned Redis clients and test tools need newer interpreters than some distributions have.

@@ -101,6 +101,7 @@ step "interleavings, compatibility and benchmarks" run others --profile integrat
 step "Redis clients" scripts/test-clients.sh "${options[@]}"
 step "dashboard" scripts/test-dashboard.sh "${options[@]}"
 step "browser store" scripts/test-browser.sh
+step "web site" scripts/docs.sh site
 step "examples" run_examples
 step "demo" timeout 300 target/debug/weft demo
 step "archive, .deb and image" scripts/check-release.sh --binary target/debug/weft
