@@ -12,8 +12,10 @@ use crate::http::state::Admin;
 use crate::http::types::{CanaryDocument, DoctorDocument, LinksDocument, RunRequest};
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct LinksQuery {
+    /// The peer to ask. Defaults to the responding peer.
     peer: Option<String>,
 }
 

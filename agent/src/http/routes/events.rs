@@ -16,6 +16,7 @@ use crate::http::guard::AuthenticatedRequest;
 use crate::http::state::Admin;
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct EventsQuery {
     namespace: String,

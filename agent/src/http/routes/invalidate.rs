@@ -242,9 +242,12 @@ fn with_ack_options<'a>(
 }
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct AcksQuery {
+    /// The generation from the `acks` of an invalidation.
     boot: u64,
+    /// The sequence number from the same `acks`.
     seq: u64,
 }
 

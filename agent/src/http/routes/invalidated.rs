@@ -30,8 +30,10 @@ const ROWS_MAX: usize = 20;
 const KEY_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct InvalidatedQuery {
+    /// Selects one namespace instead of all.
     namespace: Option<String>,
 }
 

@@ -11,6 +11,7 @@ mod invalidate;
 mod invalidated;
 mod keys;
 mod metrics;
+mod openapi;
 pub(super) mod operations;
 pub(super) mod records;
 mod regions;
@@ -84,6 +85,7 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/values/dump", Authenticated, get(values::dump)),
         ("/v1/sessions", Public, post(sessions::open)),
         ("/v1/sessions/codes", Authenticated, post(sessions::create_code)),
+        ("/v1/openapi.json", Public, get(openapi::document)),
         ("/metrics", PeerState, get(metrics::metrics)),
         ("/health", Public, get(health::health)),
         ("/livez", Public, get(status::livez)),

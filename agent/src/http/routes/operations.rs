@@ -106,10 +106,14 @@ pub(super) async fn progress(
 
 /// Query parameters that override the configured health thresholds.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct RulesQuery {
+    /// The lowest healthy success rate, from 0 to 1.
     success_rate: Option<f64>,
+    /// The threshold for the number of waits in progress.
     pending: Option<u64>,
+    /// The threshold for the mean latency.
     latency_ms: Option<u64>,
 }
 

@@ -16,17 +16,19 @@ use crate::http::types::InvalidateResponse;
 
 /// The body of `POST /v1/lease`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LeaseRequest {
     pub(crate) namespace: String,
     /// The lease's name.
     pub(crate) name: String,
-    /// The lifetime of the lease from now. 0 revokes it.
+    /// The lifetime of the lease from now, up to 30 days. 0 revokes it.
     pub(crate) lifetime_ms: u64,
 }
 
 /// The body of `POST /v1/publish`.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MessageRequest {
     pub(crate) namespace: String,

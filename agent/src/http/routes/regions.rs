@@ -117,9 +117,11 @@ pub(super) async fn resync(
 }
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct WhyQuery {
     namespace: String,
+    /// Up to 32,000 bytes. Either this or `key_hex` is required.
     key: Option<String>,
     key_hex: Option<String>,
 }

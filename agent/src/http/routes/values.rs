@@ -81,11 +81,15 @@ fn check_served(admin: &Admin, namespace: &str) -> Result<(), ApiError> {
 }
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct GetQuery {
     namespace: String,
+    /// Up to 32,000 bytes. Either this or `key_hex` is required.
     key: Option<String>,
     key_hex: Option<String>,
+    /// A consistency token, such as the `id` that `POST /v1/operations` returns after a write. The
+    /// read waits up to 2 s for the token's writes, and returns 503 if they do not arrive.
     at_least: Option<String>,
 }
 
@@ -238,9 +242,11 @@ fn check_write(result: Result<Result<(), ReplicatedError>, Elapsed>) -> Result<(
 }
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct DumpQuery {
     namespace: String,
+    /// Selects the keys with this prefix, of up to 32,000 bytes.
     prefix: Option<String>,
     prefix_hex: Option<String>,
 }

@@ -42,17 +42,27 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const SSE_CONTENT_TYPE: &str = "text/event-stream";
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct WatchQuery {
+    /// Selects one namespace instead of all.
     namespace: Option<String>,
+    /// Selects one key, of up to 32,000 bytes.
     key: Option<String>,
     key_hex: Option<String>,
+    /// Selects the keys with this prefix, of up to 32,000 bytes.
     prefix: Option<String>,
     prefix_hex: Option<String>,
+    /// Selects the keys that match this glob pattern.
     pattern: Option<String>,
+    /// Omits key invalidations that carry only a hash, even though their key may match. It has no
+    /// effect with `key`.
     #[serde(default)]
     named_only: bool,
+    /// Selects records by their topic, `KIND.REGION.NAMESPACE`. `KIND` is `invalidation`,
+    /// `replication` or `message`. `*` matches one word, and a final `#` matches the rest.
     topic: Option<String>,
+    /// The cursor after which to resume. `0` starts at the oldest record in the agent's log.
     after: Option<String>,
 }
 

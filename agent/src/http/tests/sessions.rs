@@ -20,7 +20,8 @@ const TOKEN: &str = "a-token-of-20-characters";
 /// data nor configuration.
 const HARMLESS_POSTS: [&str; 4] = ["/v1/sessions", "/v1/doctor", "/v1/fleet/canary", "/v1/trace"];
 /// The paths that a session may `GET`, which must not reveal values.
-const HARMLESS_GETS: [&str; 12] = [
+const HARMLESS_GETS: [&str; 13] = [
+    "/v1/openapi.json",
     "/livez",
     "/readyz",
     "/health",

@@ -8,6 +8,7 @@ use super::fleet::Report;
 
 /// The body of `POST /v1/audit`.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct AuditRequest {
     /// Empty for every namespace that can be audited.
@@ -22,8 +23,9 @@ pub(crate) struct AuditRequest {
     pub(crate) recheck_ms: Option<Vec<u64>>,
 }
 
-/// The response of both routes.
+/// The response to `GET /v1/audit` and `POST /v1/audit`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AuditDocument {
     pub(crate) schema: u32,
     /// The latest audit, or `null` if this agent has run none.
@@ -32,12 +34,15 @@ pub(crate) struct AuditDocument {
 
 /// The progress or the result of one audit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AuditRun {
     /// Counts this agent's audits, from 1.
     pub(crate) id: u64,
     /// Unix milliseconds on the serving peer's clock.
     pub(crate) started_at_ms: u64,
+    /// The duration so far.
     pub(crate) took_ms: u64,
+    /// Whether it compares every key.
     pub(crate) full: bool,
     pub(crate) outcome: AuditOutcome,
     /// One sentence, such as `2 of 1000 compared keys differ between peers`.
@@ -54,6 +59,7 @@ pub(crate) struct AuditRun {
 
 /// The overall result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum AuditOutcome {
     Running,
@@ -66,6 +72,7 @@ pub(crate) enum AuditOutcome {
 
 /// One member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AuditPeer {
     pub(crate) name: String,
     pub(crate) report: Report,
@@ -73,6 +80,7 @@ pub(crate) struct AuditPeer {
 
 /// The counts of one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AuditNamespace {
     pub(crate) namespace: String,
     pub(crate) replicated: bool,
@@ -92,6 +100,7 @@ pub(crate) struct AuditNamespace {
 
 /// A key whose copies differ.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AuditDifference {
     pub(crate) namespace: String,
     /// `null` unless the key is UTF-8.

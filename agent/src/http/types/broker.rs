@@ -5,12 +5,14 @@ use weft::{BrokerStatus, Mesh};
 
 /// The state of a peer's or gateway's connection to its broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct Broker {
     /// The URL without credentials and options.
     pub(crate) address: String,
     /// The broadcast channel.
     pub(crate) channel: String,
+    /// Whether a test message made the round trip through the broker in the last two seconds.
     pub(crate) connected: bool,
     /// Why the latest connection failed, while disconnected.
     pub(crate) error: Option<String>,

@@ -4,11 +4,13 @@ use serde::{Deserialize, Serialize};
 
 /// The body of `POST /v1/leave` and `POST /v1/reload`, which is `{}`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct EmptyRequest {}
 
 /// The response to `POST /v1/leave`, sent just before the agent exits.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct LeaveResponse {
     pub(crate) schema: u32,
     /// The name of the peer that has left.
@@ -21,6 +23,7 @@ pub(crate) struct LeaveResponse {
 
 /// The response to `POST /v1/reload`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct ReloadResponse {
     pub(crate) schema: u32,
     /// The settings that changed and are now in effect.
@@ -33,6 +36,7 @@ pub(crate) struct ReloadResponse {
 
 /// The body of `POST /v1/log-level`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LogLevelRequest {
     /// A filter in the syntax of the `log` setting.
@@ -41,6 +45,7 @@ pub(crate) struct LogLevelRequest {
 
 /// The response to `GET /v1/log-level` and `POST /v1/log-level`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct LogLevelResponse {
     pub(crate) schema: u32,
     /// The filter in effect.

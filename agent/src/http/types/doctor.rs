@@ -11,11 +11,13 @@ use super::fleet::Report;
 
 /// The body of a request that takes no parameters: `{}`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RunRequest {}
 
 /// The result of one run of every check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct DoctorDocument {
     pub(crate) schema: u32,
     /// Whether no check failed. Warnings and unknown results do not count.
@@ -31,6 +33,7 @@ pub(crate) struct DoctorDocument {
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Check {
     /// A stable identifier, such as `clock_skew`.
     pub(crate) name: String,
@@ -39,10 +42,12 @@ pub(crate) struct Check {
     /// One line on the extent of the check, or on the number of findings.
     pub(crate) detail: String,
     /// The most severe first, and at most 20. Each message names the peer or link.
+    #[cfg_attr(test, schemars(with = "Vec<super::library::Finding>"))]
     pub(crate) findings: Vec<Finding>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum CheckStatus {
     Ok,
@@ -55,6 +60,7 @@ pub(crate) enum CheckStatus {
 
 /// The delivery of one canary from each origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct CanaryDocument {
     pub(crate) schema: u32,
     /// One row for each member that has not left, sorted by name.
@@ -62,6 +68,7 @@ pub(crate) struct CanaryDocument {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct CanaryRow {
     pub(crate) origin: String,
     /// `pending` also if the origin was not asked, because the mesh is too large.
@@ -73,12 +80,13 @@ pub(crate) struct CanaryRow {
 
 /// One peer's view of the other members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct LinksDocument {
     pub(crate) schema: u32,
     pub(crate) peer: String,
     pub(crate) report: Report,
-    /// Sorted by name, and empty unless `report` is `ok`. Each has `name`, `addr`, `state`,
-    /// `round_trip_us`, `packet_bytes`, `multicast`, `heard_ms`, `applied`, `head` and `missing`.
+    /// Up to 2,048 members, sorted by name. Empty unless `report` is `ok`.
+    #[cfg_attr(test, schemars(with = "Vec<super::library::PeerLink>"))]
     pub(crate) links: Vec<PeerLink>,
     /// The serving peer's broker, if the mesh runs over one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

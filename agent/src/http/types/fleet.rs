@@ -14,6 +14,7 @@ use super::broker::Broker;
 
 /// The state of every peer in the serving peer's region.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct FleetDocument {
     pub(crate) schema: u32,
     pub(crate) cluster: String,
@@ -22,10 +23,11 @@ pub(crate) struct FleetDocument {
     /// The serving peer's broker, if the mesh runs over one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) broker: Option<Broker>,
+    #[cfg_attr(test, schemars(with = "super::library::Health"))]
     pub(crate) health: Health,
     /// One sentence, such as `Degraded: web-3 is down`.
     pub(crate) verdict: String,
-    /// The most severe first.
+    /// Up to 100, the most severe first.
     pub(crate) findings: Vec<FleetFinding>,
     /// The current totals.
     pub(crate) now: Totals,
@@ -33,27 +35,31 @@ pub(crate) struct FleetDocument {
     pub(crate) history: Vec<Totals>,
     /// Sorted by name. Includes members that are down or have left.
     pub(crate) peers: Vec<PeerRow>,
-    /// Sorted by name.
+    /// Up to 200, sorted by name. A peer reports its first 100 namespaces. Redis databases without
+    /// keys or lookups are omitted.
     pub(crate) caches: Vec<CacheRow>,
     /// The links to other regions, sorted by name.
     pub(crate) regions: Vec<LinkRow>,
     /// The number of callers that are waiting for other regions.
     pub(crate) operations_pending: u64,
-    /// The newest first.
+    /// The latest 100, newest first.
     pub(crate) events: Vec<EventRow>,
 }
 
 /// A finding, with the peers that report it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct FleetFinding {
     /// `peer` is always set: to the reporting peer if the finding concerns no other.
     #[serde(flatten)]
+    #[cfg_attr(test, schemars(with = "super::library::Finding"))]
     pub(crate) finding: Finding,
     pub(crate) reported_by: Vec<String>,
 }
 
 /// Figures of the whole fleet at one time, over the peers that answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Totals {
     pub(crate) at_ms: u64,
     /// The number of members that are alive or suspect.
@@ -70,6 +76,7 @@ pub(crate) struct Totals {
 
 /// How a peer answered the latest request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Report {
     Ok,
@@ -104,6 +111,7 @@ impl Report {
 
 /// One member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct PeerRow {
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,
@@ -124,6 +132,7 @@ pub(crate) struct PeerRow {
 
 /// The figures that a peer reported about itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct PeerFigures {
     /// When the report arrived.
     pub(crate) at_ms: u64,
@@ -142,11 +151,13 @@ pub(crate) struct PeerFigures {
     pub(crate) applied_per_s: Option<f64>,
     pub(crate) hit_ratio: Option<f64>,
     /// Its part in the Raft group, the Redis servers, brokers and sinks.
+    #[cfg_attr(test, schemars(with = "Vec<super::library::RoleSummary>"))]
     pub(crate) roles: Vec<RoleSummary>,
 }
 
 /// One namespace, summed over the peers that answer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct CacheRow {
     pub(crate) namespace: String,
     pub(crate) replicated: bool,
@@ -171,6 +182,7 @@ pub(crate) struct CacheRow {
 
 /// The link to one other region, over all gateways that answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct LinkRow {
     pub(crate) region: String,
     /// `connected`, `paused` or `disconnected`.
@@ -179,13 +191,17 @@ pub(crate) struct LinkRow {
     /// The gateway that imports from the region.
     pub(crate) active_gateway: Option<String>,
     pub(crate) gateways: Vec<String>,
+    /// The latest connection error.
     pub(crate) trouble: Option<String>,
+    /// The number of records sent.
     pub(crate) sent: u64,
+    /// The number of records received.
     pub(crate) received: u64,
 }
 
 /// A membership change that the serving peer saw, or a flush or repair on any peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct EventRow {
     pub(crate) at_ms: u64,
     pub(crate) peer: String,

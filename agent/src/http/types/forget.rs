@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The body of `POST /v1/forget`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ForgetRequest {
     /// The peer's name.
@@ -12,6 +13,7 @@ pub(crate) struct ForgetRequest {
 
 /// The response to a [`ForgetRequest`].
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct ForgetResponse {
     pub(crate) schema: u32,
     /// The number of streams that the horizon stopped waiting for.
@@ -22,6 +24,7 @@ pub(crate) struct ForgetResponse {
 
 /// The reason why a [`ForgetRequest`] had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum NotForgottenReason {
     /// The peer is a live member.

@@ -7,18 +7,22 @@ use weft::{Finding, Health};
 
 /// The response to `GET /health`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct VerdictDocument {
     pub(crate) schema: u32,
+    #[cfg_attr(test, schemars(with = "super::library::Health"))]
     pub(crate) status: Health,
     /// The codes of the findings.
     pub(crate) codes: BTreeSet<String>,
-    /// Omitted for a client that may not read the status.
+    /// Omitted for a client that may not read the status. The most severe first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<Vec<super::library::Finding>>"))]
     pub(crate) findings: Option<Vec<Finding>>,
 }
 
 /// The response to `GET /livez` and `GET /readyz`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct HealthDocument {
     pub(crate) schema: u32,
     pub(crate) ok: bool,
@@ -30,6 +34,7 @@ pub(crate) struct HealthDocument {
 
 /// The result of one health check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Gate {
     pub(crate) name: String,
     pub(crate) open: bool,

@@ -10,42 +10,51 @@ use super::schema::SCHEMA;
 
 /// The body of `POST /v1/invalidate`. Keys that are not valid UTF-8 go in `keys_hex`.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct InvalidateRequest {
+    /// The cache. It must not be a namespace that this agent replicates.
     pub(crate) namespace: String,
+    /// Keys of up to 64 KiB each.
     #[serde(default)]
     pub(crate) keys: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) keys_hex: Vec<String>,
+    /// Tags of 1 to 256 bytes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tags: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) prefixes: Vec<String>,
+    /// Glob patterns of up to 256 bytes that start with a literal byte. `*` matches any bytes, `?`
+    /// matches one, and a backslash escapes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) patterns: Vec<String>,
     /// Invalidates the whole namespace. Cannot be combined with keys, tags, prefixes or patterns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) all: bool,
-    /// A reason that is shown to watchers.
+    /// A reason of up to 128 bytes that is shown to watchers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reason: Option<String>,
     /// Allows caches to serve the values as stale until they are reloaded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) soft: bool,
-    /// Also invalidates the entries that depend on the keys.
+    /// Also invalidates the entries that depend on the keys. Valid only with keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) cascade: bool,
-    /// Sends the keys along with their hashes. Implied if the agent has a sink for the namespace.
+    /// Sends the keys along with their hashes, even if no peer has requested them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) full_keys: bool,
+    /// `normal` by default.
     #[serde(default)]
     pub(crate) priority: PriorityName,
-    /// Restricts the invalidation to these peers and the peers in `only_zones`.
+    /// Restricts the invalidation to this peer, these peers and the peers in `only_zones`. At most
+    /// 32 can be named, and the invalidation cannot also target other regions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) only_peers: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) only_zones: Vec<String>,
-    /// Restricts the invalidation to these regions and the local one.
+    /// Restricts the invalidation to these regions and the local one. At most 32 can be named, and
+    /// an empty list keeps it in this region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) only_regions: Option<Vec<String>>,
     /// Delays the response until the invalidation reaches a stage in other regions.
@@ -54,16 +63,17 @@ pub(crate) struct InvalidateRequest {
     /// Delays the response until this many other peers have applied the invalidation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) acked: Option<usize>,
-    /// The number of zones that the acknowledgements must come from.
+    /// The number of zones that the acknowledgements must come from. Requires `acked`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) zones: Option<usize>,
-    /// The longest wait for acknowledgements.
+    /// The longest wait for acknowledgements, from 1 to 3,000 (the default). Requires `acked`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeout_ms: Option<u64>,
 }
 
 /// The send priority of an invalidation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum PriorityName {
@@ -83,18 +93,25 @@ impl From<PriorityName> for Priority {
     }
 }
 
-/// The response to an [`InvalidateRequest`].
+/// The response to an invalidation, a lease or a message.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct InvalidateResponse {
     pub(crate) schema: u32,
+    /// The number of records.
     pub(crate) published: usize,
-    /// Present if the request asked for acknowledgements.
+    /// Present if the request asked for acknowledgements. They are those of its last record, which
+    /// cover the whole request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) acks: Option<AcksReport>,
     /// Present if the request waited for other regions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) operation: Option<OperationResponse>,
-    /// Reasons why the request may not have had the intended effect.
+    /// Reasons why the request may not have had the intended effect: the namespace contains a
+    /// comma, a key contains a combining accent (keys are never normalised), or a live peer
+    /// replicates the namespace. The last check misses peers of releases that do not announce their
+    /// namespaces, namespaces opened in the last tens of seconds, and names beyond the first 1,024
+    /// bytes of a peer's list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }
@@ -107,6 +124,7 @@ impl InvalidateResponse {
 
 /// The response to `GET /v1/acks`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AcksResponse {
     pub(crate) schema: u32,
     #[serde(flatten)]
@@ -115,6 +133,7 @@ pub(crate) struct AcksResponse {
 
 /// The acknowledgements of a published record.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AcksReport {
     /// The publisher's generation. Together with `seq`, it identifies the record in `GET /v1/acks`.
     #[serde(default)]
@@ -131,6 +150,7 @@ pub(crate) struct AcksReport {
 
 /// One peer's acknowledgement.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AckRow {
     pub(crate) peer: String,
     pub(crate) zone: String,
@@ -140,6 +160,7 @@ pub(crate) struct AckRow {
 
 /// A member that has not acknowledged the record.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct MissingRow {
     pub(crate) peer: String,
     pub(crate) live: bool,

@@ -12,6 +12,7 @@ pub(crate) fn encryption_label(cipher: Option<Suite>) -> &'static str {
 
 /// The response of every `/v1/keys` route.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct KeysDocument {
     pub(crate) schema: u32,
     /// The cipher, or `off`.
@@ -32,13 +33,16 @@ impl KeysDocument {
 
 /// The body of `POST /v1/keys/add`.
 #[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AddKeyRequest {
+    /// 64 hexadecimal digits.
     pub(crate) key: String,
 }
 
 /// The body of `POST /v1/keys/use` and `POST /v1/keys/drop`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KeyIdRequest {
     pub(crate) id: String,

@@ -11,8 +11,10 @@ use super::schema::SCHEMA;
 
 /// The response to `GET /v1/members`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Members {
     pub(crate) schema: u32,
+    /// Sorted by name.
     pub(crate) members: Vec<MemberRow>,
     /// The serving peer's broker, if the mesh runs over one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -20,11 +22,13 @@ pub(crate) struct Members {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct MemberRow {
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,
     pub(crate) region: String,
     pub(crate) zone: String,
+    /// The peer's generation, which increases with each restart.
     pub(crate) boot: u64,
     /// `alive`, `suspect`, `down` or `left`.
     pub(crate) state: String,
@@ -34,7 +38,9 @@ pub(crate) struct MemberRow {
     /// The smoothed round-trip time, or 0 before the first measurement.
     #[serde(default)]
     pub(crate) round_trip_us: u64,
-    /// The member metadata that the peer publishes in the directory.
+    /// The member metadata that the peer publishes in the directory. `weft.replicated` lists the
+    /// namespaces that it replicates, separated by spaces. `weft.commit` is the commit that an
+    /// agent was built from.
     #[serde(default)]
     pub(crate) facts: BTreeMap<String, String>,
 }

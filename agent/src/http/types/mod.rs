@@ -3,6 +3,8 @@
 //! Fields are only ever added, and clients must ignore unknown ones. A breaking change gets a new
 //! `schema` number and a new path. 64-bit hashes are hexadecimal strings, because many JSON parsers
 //! round large numbers.
+//!
+//! The doc comments of these types become the descriptions in `agent/openapi.json`.
 
 mod audit;
 mod broker;
@@ -13,6 +15,8 @@ mod forget;
 mod health;
 mod invalidate;
 mod keys;
+#[cfg(test)]
+mod library;
 mod members;
 mod regions;
 mod resp;

@@ -9,6 +9,7 @@ use super::schema::SCHEMA;
 
 /// The response to `GET /v1/regions`, and to a pause or resync.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct RegionsDocument {
     pub(crate) schema: u32,
     /// The namespaces that are forwarded between regions.
@@ -19,6 +20,7 @@ pub(crate) struct RegionsDocument {
 
 /// The local view of another region.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct RegionRow {
     pub(crate) region: String,
     /// The number of local gateways connected to the region.
@@ -32,6 +34,7 @@ pub(crate) struct RegionRow {
     pub(crate) paused: bool,
     /// The sum over the live gateways. Agents of `b31bfee` do not report it.
     #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Option<super::library::RegionTraffic>"))]
     pub(crate) traffic: Option<RegionTraffic>,
 }
 
@@ -50,6 +53,7 @@ impl From<KnownRegion> for RegionRow {
 
 /// The body of `POST /v1/regions/pause`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PauseRequest {
     pub(crate) region: String,
@@ -59,6 +63,7 @@ pub(crate) struct PauseRequest {
 
 /// The body of `POST /v1/regions/resync`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ResyncRequest {
     pub(crate) region: String,
@@ -66,6 +71,7 @@ pub(crate) struct ResyncRequest {
 
 /// The response to `GET /v1/why`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct WhyResponse {
     pub(crate) schema: u32,
     /// A human-readable explanation.
@@ -78,23 +84,29 @@ pub(crate) struct WhyResponse {
 
 /// The condition to wait for in other regions. See [`weft::Wait`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct WaitRequest {
+    #[cfg_attr(test, schemars(with = "super::library::Stage"))]
     pub(crate) stage: Stage,
     /// The regions to wait for. If empty, all regions that the write is sent to.
     #[serde(default)]
     pub(crate) regions: Vec<String>,
-    /// If set, only gateways that forward this namespace respond.
+    /// If set, only gateways that forward this namespace respond. An invalidation uses its own.
     pub(crate) namespace: Option<String>,
+    /// The number of those regions that must reach the stage. All by default.
     pub(crate) quorum: Option<usize>,
+    /// From 1 to 60,000 (the default).
     pub(crate) timeout_ms: Option<u64>,
 }
 
 /// The body of `POST /v1/operations`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct OperationRequest {
-    /// The operation ID. Defaults to everything that the agent has published.
+    /// The ID from an earlier response in this region. Defaults to everything that the agent has
+    /// published.
     pub(crate) id: Option<String>,
     /// If absent, the current progress is returned without waiting.
     pub(crate) wait: Option<WaitRequest>,
@@ -102,11 +114,14 @@ pub(crate) struct OperationRequest {
 
 /// The response to an [`OperationRequest`].
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct OperationResponse {
     pub(crate) schema: u32,
+    /// The operation ID, which is also a consistency token.
     pub(crate) id: String,
     /// Whether the requested stage was reached in time. `None` if the request did not wait.
     pub(crate) enough: Option<bool>,
+    #[cfg_attr(test, schemars(with = "BTreeMap<String, super::library::Progress>"))]
     pub(crate) regions: BTreeMap<String, Progress>,
 }
 
@@ -123,14 +138,19 @@ impl OperationResponse {
 
 /// The response to `GET /v1/operations`. See [`weft::OperationStats`].
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct OperationsDocument {
     pub(crate) schema: u32,
+    /// The number of waits in progress.
     pub(crate) pending: u64,
     pub(crate) met: u64,
     pub(crate) timed_out: u64,
     pub(crate) failed: u64,
+    /// The number of waits whose caller stopped waiting.
     pub(crate) abandoned: u64,
+    /// `met / (met + timed_out + failed)`, or 1 if there are none.
     pub(crate) success_rate: f64,
+    /// The mean duration of successful waits.
     pub(crate) mean_latency_ms: f64,
     /// The health rules that are violated.
     pub(crate) problems: Vec<String>,

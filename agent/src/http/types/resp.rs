@@ -4,14 +4,17 @@ use serde::{Deserialize, Serialize};
 
 use super::health::Gate;
 
-/// The state and statistics of an agent's Redis-protocol server.
+/// The state and statistics of an agent's Redis-protocol server. `docs/reference/metrics.md`
+/// defines the counters, which start with the agent.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct RespStatus {
     /// The bound addresses, each `IP:PORT` or `unix:PATH`.
     pub(crate) listen: Vec<String>,
     /// `false` once the server is shutting down.
     pub(crate) running: bool,
+    /// Whether the databases are still loading.
     pub(crate) loading: bool,
     /// Whether reads are refused because the agent may lag by more than `resp-max-staleness`.
     pub(crate) stale: bool,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The response to `POST /v1/sessions/codes`, which takes no parameters.
 #[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct CodeResponse {
     pub(crate) schema: u32,
     /// Opens one session. The sign-in URL ends in `/#code=CODE`.
@@ -15,6 +16,7 @@ pub(crate) struct CodeResponse {
 
 /// The body of `POST /v1/sessions`. An unknown, used or expired code gets 401.
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SessionRequest {
     pub(crate) code: String,
@@ -22,6 +24,7 @@ pub(crate) struct SessionRequest {
 
 /// The response to a [`SessionRequest`].
 #[derive(Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct SessionResponse {
     pub(crate) schema: u32,
     /// Sent as `Authorization: Bearer TOKEN`. A route that needs a session returns 401 once it has

@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The state of a sink on this agent. The counters start with the agent.
+/// The state of a sink on this agent. The counters start with the agent. They are defined in
+/// `docs/reference/metrics.md`. The `last_` fields remain after a recovery.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct SinkStatus {
     pub(crate) name: String,
@@ -12,7 +14,7 @@ pub(crate) struct SinkStatus {
     pub(crate) target: String,
     /// Whether this agent delivers.
     pub(crate) active: bool,
-    /// The candidate that this agent considers elected.
+    /// The candidate that this agent considers elected. `null` while this agent is not a candidate.
     pub(crate) elected: Option<String>,
     /// Whether the target accepted nothing in this agent's last attempt.
     pub(crate) failing: bool,
@@ -43,12 +45,14 @@ impl SinkStatus {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SinkRequest {
     pub(crate) sink: String,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SkipRequest {
     pub(crate) sink: String,
@@ -61,19 +65,23 @@ pub(crate) struct SkipRequest {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct SinkResponse {
     pub(crate) schema: u32,
-    /// The number of keys and prefixes that are being retried, or were skipped.
+    /// The number of keys and prefixes that are being retried or were skipped, or the number of
+    /// findings that were dismissed.
     pub(crate) count: usize,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct SetAsideDocument {
     pub(crate) schema: u32,
     pub(crate) keys: Vec<SetAsideKey>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct SetAsideKey {
     /// `key` or `prefix`.
     pub(crate) kind: String,

@@ -18,12 +18,16 @@ use super::sink::SinkStatus;
 
 /// The response to `GET /v1/status`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct StatusDocument {
     pub(crate) schema: u32,
+    /// The version of Weft.
     pub(crate) version: String,
     pub(crate) name: String,
     pub(crate) cluster: String,
+    /// The peer's mesh address.
     pub(crate) addr: SocketAddr,
+    /// The peer's generation, which increases with each restart.
     pub(crate) boot: u64,
     pub(crate) region: String,
     pub(crate) zone: String,
@@ -43,6 +47,7 @@ pub(crate) struct StatusDocument {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) broker: Option<Broker>,
     pub(crate) uptime_ms: u64,
+    /// Whether all `gates` are open, as in `GET /readyz`.
     pub(crate) ready: bool,
     pub(crate) gates: Vec<Gate>,
     /// The sequence number of this peer's latest record.
@@ -61,9 +66,11 @@ pub(crate) struct StatusDocument {
     /// Links to other regions, if this peer is a gateway.
     #[serde(default)]
     pub(crate) links: Vec<Link>,
-    /// The number of cache flushes, by reason.
+    /// The number of cache flushes by reason: `joined`, `away`, `gone`, `gone_namespaces` and
+    /// `gone_shards`.
     #[serde(default)]
     pub(crate) flushes: BTreeMap<String, u64>,
+    /// The buffer sizes are 0 if the mesh runs over a broker.
     pub(crate) socket: Socket,
     /// One per replicated namespace, if the agent has a snapshot directory.
     #[serde(default)]
@@ -76,14 +83,18 @@ pub(crate) struct StatusDocument {
     /// The namespaces in which writers send full keys, because some peer has requested them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) requested_keys: Vec<String>,
+    /// Current problems, as sentences. They include a voter of this peer that has stopped, waits
+    /// for its disk or cannot join.
     pub(crate) warnings: Vec<String>,
     /// The warnings with codes and remedies, and further conditions such as disconnected links.
     #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Vec<super::library::Finding>"))]
     pub(crate) findings: Vec<Finding>,
 }
 
 /// The state of a replicated namespace's snapshot file.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct SnapshotStatus {
     pub(crate) namespace: String,
     /// Whether the values have changed since this process saved them, or it has not saved them yet.
@@ -101,6 +112,7 @@ pub(crate) struct SnapshotStatus {
 
 /// A multicast group, and how many members receive this peer's packets through it.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct MulticastGroup {
     pub(crate) addr: SocketAddr,
     /// The number of live members that have confirmed reception.
@@ -117,6 +129,7 @@ impl From<MulticastStatus> for MulticastGroup {
 
 /// The queue of records waiting for the event loop.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Queue {
     pub(crate) records: usize,
     pub(crate) capacity: usize,
@@ -124,14 +137,21 @@ pub(crate) struct Queue {
 
 /// This peer's progress in the stream of one origin.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Stream {
     pub(crate) peer: String,
     pub(crate) boot: u64,
+    /// All records up to this sequence number are applied.
     pub(crate) applied: u64,
+    /// The highest sequence number that is known to exist.
     pub(crate) head: u64,
+    /// The number of records up to `head` that are not applied.
     pub(crate) missing: u64,
+    /// The lowest sequence number in the local log.
     pub(crate) floor: u64,
+    /// The space that the stream uses in the local log.
     pub(crate) log_bytes: u64,
+    /// Whether this generation of the origin is a live member.
     pub(crate) alive: bool,
     /// The state of the origin: `open`, `down`, `left` or `restarted`.
     #[serde(default)]
@@ -144,6 +164,7 @@ pub(crate) struct Stream {
 
 /// The proven freshness of this process's caches.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Horizon {
     /// Every record older than this has been applied. `None` until there is a freshness proof.
     pub(crate) age_ms: Option<u64>,
@@ -168,6 +189,7 @@ impl From<HorizonStatus> for Horizon {
 
 /// A gateway's link to another region.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Link {
     pub(crate) region: String,
     /// The number of connections to the region's gateways.
@@ -189,6 +211,7 @@ pub(crate) struct Link {
     pub(crate) trouble: Option<String>,
     /// The records that this gateway has exchanged with the region.
     #[serde(default)]
+    #[cfg_attr(test, schemars(with = "super::library::RegionTraffic"))]
     pub(crate) traffic: RegionTraffic,
 }
 
@@ -209,6 +232,7 @@ impl From<RegionStatus> for Link {
 
 /// Socket buffer sizes, and the packets that the kernel dropped because a buffer was full.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Socket {
     pub(crate) recv_buffer_asked_bytes: u64,
     pub(crate) recv_buffer_granted_bytes: u64,

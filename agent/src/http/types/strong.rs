@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 /// The response to `GET /v1/strong/values?namespace=&key=` (or `key_hex`; optional `timeout_ms`).
 /// The status is 200 even if the key has no value.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct GetResponse {
     pub(crate) schema: u32,
     pub(crate) found: bool,
@@ -26,8 +27,10 @@ pub(crate) struct GetResponse {
 
 /// The body of `POST /v1/strong/txn`.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TxnRequest {
+    /// A name of 1 to 255 bytes.
     pub(crate) namespace: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) when: Vec<Comparison>,
@@ -37,20 +40,25 @@ pub(crate) struct TxnRequest {
     /// The operations to run if not.
     #[serde(default, rename = "else", skip_serializing_if = "Vec::is_empty")]
     pub(crate) otherwise: Vec<Operation>,
-    /// The ID from a [`SessionResponse`]. The group executes each `seq` of a session at most once.
+    /// The ID from `POST /v1/strong/sessions`. The group executes each `seq` of a session at most
+    /// once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) session: Option<u64>,
+    /// A number that rises with each transaction. A repetition gets the first result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) seq: Option<u64>,
-    /// The lowest `seq` whose result the caller still awaits. Defaults to `seq`.
+    /// The lowest `seq` whose result the caller still awaits, less than 1,024 below `seq`. The
+    /// group forgets earlier results. Defaults to `seq`, which suits one transaction at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) floor: Option<u64>,
+    /// The longest wait for the group: 5,000 by default, at most 60,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeout_ms: Option<u64>,
 }
 
 /// A condition: a key with `revision` (0 for no value), a key with a value, or a lock with `token`.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Comparison {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -71,6 +79,7 @@ pub(crate) struct Comparison {
 
 /// An operation, such as `{"op": "put", "key": "a", "value": "1"}`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Operation {
     pub(crate) op: OperationKind,
@@ -83,13 +92,14 @@ pub(crate) struct Operation {
     pub(crate) value: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) value_hex: Option<String>,
-    /// The time to live. Without it, the value never expires.
+    /// The time to live, at least 1. Without it, the value never expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ttl_ms: Option<u64>,
 }
 
 /// The kind of an [`Operation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum OperationKind {
     Get,
@@ -100,6 +110,7 @@ pub(crate) enum OperationKind {
 /// The response to a [`TxnRequest`]. If a comparison failed, the status is 409, and `error` and
 /// `code` make the body an `ErrorBody` too.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct TxnResponse {
     pub(crate) schema: u32,
     pub(crate) succeeded: bool,
@@ -115,6 +126,7 @@ pub(crate) struct TxnResponse {
 
 /// The result of an [`Operation`].
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct OperationResult {
     /// For `get` and `delete`, whether the key had a value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -129,14 +141,19 @@ pub(crate) struct OperationResult {
 
 /// The body of `POST /v1/strong/sessions`.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(test, schemars(rename = "StrongSessionRequest"))]
 pub(crate) struct SessionRequest {
+    /// The longest wait for the group: 5,000 by default, at most 60,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeout_ms: Option<u64>,
 }
 
-/// The response to a [`SessionRequest`].
+/// The response to `POST /v1/strong/sessions`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, schemars(rename = "StrongSessionResponse"))]
 pub(crate) struct SessionResponse {
     pub(crate) schema: u32,
     pub(crate) session: u64,
@@ -147,59 +164,66 @@ pub(crate) struct SessionResponse {
 /// The body of `POST /v1/strong/locks/acquire`. Repeating it with the same owner renews the request
 /// and keeps its place in the queue.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AcquireRequest {
+    /// Text of 1 to 1,024 bytes.
     pub(crate) name: String,
-    /// 32 random hexadecimal digits (`format!("{owner:032x}")`), or a UUID.
+    /// 32 random hexadecimal digits or a UUID, new for each acquisition.
     pub(crate) owner: String,
     /// 2 to 300 seconds, 10 by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ttl_ms: Option<u64>,
-    /// A value that observers see while the request holds the lock. Empty by default.
+    /// A value that observers see while the request holds the lock. Empty by default. At most 1
+    /// KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) value: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) value_hex: Option<String>,
     /// If present, even as 0, the request joins the queue of a taken lock, and the response waits
-    /// this long for the grant, but at most a third of the time to live, when a renewal is due.
-    /// Without it, a taken lock gives [`LockState::Absent`].
+    /// this long for the grant, but at most 60,000 or a third of the time to live, when a renewal
+    /// is due. Without it, a taken lock gives the state `absent`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wait_ms: Option<u64>,
+    /// The longest wait for the group: 5,000 by default, at most 60,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeout_ms: Option<u64>,
 }
 
-/// The body of three routes:
-///
-/// - `POST /v1/strong/locks/renew` restarts the time to live, then waits up to `wait_ms` for the
-///   grant.
-/// - `POST /v1/strong/locks/wait` waits up to `wait_ms`, which it requires, and writes nothing.
-/// - `POST /v1/strong/locks/release` takes no `wait_ms`, and returns the state before the release.
+/// The body of `POST /v1/strong/locks/renew`, `wait` and `release`.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct OwnerRequest {
     pub(crate) owner: String,
+    /// The longest wait for the grant, which is shortened to 60,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wait_ms: Option<u64>,
+    /// The longest wait for the group: 5,000 by default, at most 60,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeout_ms: Option<u64>,
 }
 
 /// The response to an [`AcquireRequest`] or [`OwnerRequest`]. The status is 200 in every state.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct LockStateResponse {
     pub(crate) schema: u32,
     pub(crate) state: LockState,
-    /// The fencing token, if the state is `held`.
+    /// The fencing token, if the state is `held`. It rises with each grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<u64>,
 }
 
 /// The state of a request for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LockState {
+    /// The request holds the lock.
     Held,
+    /// The request is in the queue. After a wait, this means only that no grant or expiry was seen.
+    /// The next renewal reports an outage.
     Waiting,
     /// The request has expired, was released, or did not queue for a taken lock.
     Absent,
@@ -210,6 +234,7 @@ pub(crate) enum LockState {
 /// With `after`, the response waits while `token` equals it, for `wait_ms` (30 seconds by default),
 /// and then has the current state.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct LockResponse {
     pub(crate) schema: u32,
     pub(crate) held: bool,
@@ -226,6 +251,7 @@ pub(crate) struct LockResponse {
 /// The response to `GET /v1/strong/status`. The status is 200 even if the group is unavailable or
 /// no voter is known.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct GroupStatus {
     pub(crate) schema: u32,
     /// The group's ID in hexadecimal, once it has formed.
@@ -234,7 +260,8 @@ pub(crate) struct GroupStatus {
     pub(crate) leader: Option<String>,
     /// Whether there is a leader, and a majority of the voters works.
     pub(crate) available: bool,
-    /// Whether, in addition, every voter is up to date, so that one can be restarted.
+    /// Whether, in addition, every kind of call works and any one voter can stop. Only then should
+    /// a voter be restarted.
     pub(crate) healthy: bool,
     pub(crate) voters: Vec<VoterRow>,
     pub(crate) revision: u64,
@@ -249,11 +276,13 @@ pub(crate) struct GroupStatus {
 
 /// A member of the group, or another peer with a voter directory.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct VoterRow {
     pub(crate) name: String,
     /// The ID of its directory in hexadecimal, if known.
     pub(crate) id: Option<String>,
-    /// Its role, such as `leader`, `follower` or `unreachable`.
+    /// `forming`, `follower`, `candidate`, `leader`, `learner` (copying the log), `standby` (not a
+    /// member), `stopped` or `unreachable`.
     pub(crate) role: String,
     /// Whether its vote counts.
     pub(crate) voter: bool,
@@ -263,8 +292,10 @@ pub(crate) struct VoterRow {
 
 /// The body of `POST /v1/strong/voters`. With both names, one voter replaces the other in one step.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct VotersRequest {
+    /// The name of a running peer that has a voter directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) add: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -276,6 +307,7 @@ pub(crate) struct VotersRequest {
 
 /// The response to a [`VotersRequest`], sent once the change is complete.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct VotersResponse {
     pub(crate) schema: u32,
     pub(crate) added: Option<String>,

@@ -8,9 +8,11 @@ use super::fleet::Report;
 
 /// The body of `POST /v1/trace`, which installs or renews the filter for one key.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TraceRequest {
     pub(crate) namespace: String,
+    /// Up to 32,000 bytes. Either this or `key_hex` is required.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -25,8 +27,10 @@ pub(crate) struct TraceRequest {
 
 /// A reader's position in every lane. Clients pass it back unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub(crate) struct TraceCursor {
+    #[cfg_attr(test, schemars(with = "BTreeMap<String, super::library::TracePosition>"))]
     pub(crate) lanes: BTreeMap<String, weft::inspect::TracePosition>,
     /// The hashes of the key's tags, once a peer that caches the key has reported them.
     pub(crate) tags: Option<Vec<u32>>,
@@ -34,6 +38,7 @@ pub(crate) struct TraceCursor {
 
 /// The response of `POST /v1/trace`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct TraceDocument {
     pub(crate) schema: u32,
     pub(crate) namespace: String,
@@ -44,6 +49,7 @@ pub(crate) struct TraceDocument {
 
 /// The events of one peer since the request's cursor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct LaneRow {
     pub(crate) peer: String,
     pub(crate) report: Report,
@@ -56,7 +62,8 @@ pub(crate) struct LaneRow {
     pub(crate) lost: u64,
     /// Whether the peer is still searching its log, so that `earlier` follows in a later response.
     pub(crate) searching: bool,
-    /// The newest records in the peer's log that precede the filter, oldest first. Returned once.
+    /// The newest 16 records in the peer's log that precede the filter, oldest first. They are
+    /// returned once, when `searching` becomes false.
     pub(crate) earlier: Vec<RecordRow>,
     /// Oldest first.
     pub(crate) events: Vec<TraceEventRow>,
@@ -64,6 +71,7 @@ pub(crate) struct LaneRow {
 
 /// One event on one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct TraceEventRow {
     /// Microseconds since this peer installed the filter, on its own clock. Times of different
     /// lanes are not comparable.
@@ -91,6 +99,7 @@ pub(crate) struct TraceEventRow {
 
 /// A record that covers the traced key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct RecordRow {
     pub(crate) origin: String,
     pub(crate) boot: u64,
@@ -113,6 +122,7 @@ pub(crate) struct RecordRow {
 
 /// The response of `GET /v1/fleet/invalidated`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct InvalidatedDocument {
     pub(crate) schema: u32,
     pub(crate) sampled_ms: u64,
@@ -128,6 +138,7 @@ pub(crate) struct InvalidatedDocument {
 
 /// A key, or the subject of a bulk invalidation, and the number of its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct InvalidatedRow {
     pub(crate) namespace: String,
     /// `key`, `tag`, `prefix`, `pattern` or `namespace`.

@@ -5,6 +5,7 @@ use weft::{Applied, FlushCause, Flushed, FlushedNamespace, WatchEvent};
 
 /// A line of `GET /v1/watch`.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub(crate) enum WatchLine {
     /// The first line.
@@ -31,8 +32,9 @@ pub(crate) enum WatchLine {
     End,
 }
 
-/// A [`WatchLine`] with its cursor, as written to the stream.
+/// An event of `GET /v1/watch` with its cursor, as written to the stream.
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct WatchLineWithCursor {
     #[serde(flatten)]
     pub(crate) line: WatchLine,
@@ -43,10 +45,12 @@ pub(crate) struct WatchLineWithCursor {
 
 /// A full or partial cache flush.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct FlushedLine {
     /// A human-readable explanation.
     pub(crate) reason: String,
-    /// `joined`, `away`, `repaired`, or `gone` if some records are unavailable from every peer.
+    /// `joined`, `away`, `gone` if some records are unavailable from every peer, `repaired` if
+    /// anti-entropy changed replicated values that no record reports, or `other`.
     #[serde(default)]
     pub(crate) cause: String,
     /// The flushed namespaces. Absent if all were flushed.
@@ -58,6 +62,7 @@ pub(crate) struct FlushedLine {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct FlushedNamespaceRow {
     pub(crate) name: String,
     /// Whether the entire namespace was flushed.
@@ -65,6 +70,7 @@ pub(crate) struct FlushedNamespaceRow {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct GoneRow {
     pub(crate) origin: String,
     pub(crate) boot: u64,
@@ -97,10 +103,11 @@ impl From<&Flushed> for FlushedLine {
 
 /// A record that was applied.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AppliedLine {
     pub(crate) namespace: String,
-    /// `key`, `tag`, `prefix`, `pattern`, `cascade`, `lease`, `message`, or `namespace` for a whole
-    /// namespace.
+    /// `key`, `tag`, `prefix`, `pattern`, `cascade`, `lease`, `message`, `value` (a replicated
+    /// write), `push` (an invalidation with the new value), or `namespace` for a whole namespace.
     pub(crate) kind: String,
     /// Whether caches may still serve the invalidated entries as stale.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
@@ -129,7 +136,7 @@ pub(crate) struct AppliedLine {
     pub(crate) origin: String,
     pub(crate) boot: u64,
     pub(crate) seq: u64,
-    /// 16 hexadecimal digits; the first 12 are milliseconds since 1970.
+    /// A hybrid logical clock as 16 hexadecimal digits. The first 12 are milliseconds since 1970.
     #[serde(default)]
     pub(crate) version: String,
     /// When the record was applied, on the agent's monotonic clock, so comparable only on one

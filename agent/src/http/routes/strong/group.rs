@@ -82,8 +82,10 @@ pub(in crate::http) async fn change_voters(
 }
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(in crate::http) struct BackupQuery {
+    /// The longest wait for the group: 60,000 by default, at most 600,000.
     timeout_ms: Option<u64>,
 }
 

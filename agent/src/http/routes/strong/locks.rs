@@ -85,11 +85,15 @@ pub(in crate::http) async fn wait(
 }
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(in crate::http) struct ObserveQuery {
     name: String,
+    /// The last fencing token seen. The response waits until the token differs.
     after: Option<u64>,
+    /// The longest wait for a change: 30,000 by default, shortened to 60,000. Requires `after`.
     wait_ms: Option<u64>,
+    /// The longest wait for the group: 5,000 by default, at most 60,000.
     timeout_ms: Option<u64>,
 }
 

@@ -26,11 +26,15 @@ use crate::http::types::strong::{
 const _: () = assert!(BODY_BYTES_MAX > 7 * TXN_BYTES_MAX);
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(in crate::http) struct GetQuery {
+    /// A name of 1 to 255 bytes.
     namespace: String,
+    /// Up to 1 KiB. Either this or `key_hex` is required.
     key: Option<String>,
     key_hex: Option<String>,
+    /// The longest wait for the group: 5,000 by default, at most 60,000.
     timeout_ms: Option<u64>,
 }
 
