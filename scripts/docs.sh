@@ -36,6 +36,7 @@ site() {
     linked "$page"
   done < "$scratch/pages" | sort -u | xargs cp --dereference --parents --target-directory "$book/src"
   sed 's|](|](docs/|; s|docs/\.\./||' docs/SUMMARY.md > "$book/src/SUMMARY.md"
+  printf '\n---\n\n[Contents](docs/SUMMARY.md)\n' >> "$book/src/SUMMARY.md"
   cp docs/book.toml "$book"
   RUST_LOG=warn mdbook-mermaid install "$book"
   mdbook build "$book" --dest-dir "$PWD/target/site" 2>&1 | tee "$scratch/log"

@@ -61,6 +61,8 @@ pub async fn local_mesh(cluster: &str) -> Result<Mesh, StartError> {
 /// consistency and without a server or configured addresses. The values exist as long as one of the
 /// processes runs. The first process waits ten seconds for others before this function returns.
 ///
+/// Discovery uses multicast on the loopback interface, and any user of the host can join.
+///
 /// ```no_run
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let (mesh, shared) = weft::presets::mesh_eventual::<String>("shop").await?;

@@ -38,6 +38,8 @@ pub enum PresetError {
 /// Their keys start with `CLUSTER:shared:`, as those of [`weft_store::presets::redis`] do, or with
 /// `{CLUSTER}:shared:` on a Redis Cluster, which puts them all in one slot.
 ///
+/// On a Cluster, the store reads the password and certificate files only once.
+///
 /// ```no_run
 /// # async fn example(key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {
 /// use weft_broker::presets::redis_eventual;

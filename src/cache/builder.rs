@@ -107,6 +107,11 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// `weigher` computes an entry's weight from its key and value, in bytes or any other unit. It
     /// must always return the same weight for the same entry. The total can exceed `max` by one
     /// entry per concurrently writing thread. The [`capacity`](Self::capacity) still applies.
+    ///
+    /// A value heavier than `max` is not stored. Removed values are freed a little later. To keep
+    /// memory within twice `max`, plus the values being written, a writer can wait about 50 ms for
+    /// a read or a destructor. One that blocks for longer holds back the values removed in the
+    /// meantime.
     #[doc(alias = "weigher")]
     pub fn max_weight(
         mut self,
@@ -150,7 +155,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
 
     /// Sets how long an entry stays valid after it is stored. By default, entries never expire.
     ///
-    /// An entry may expire up to 27 ms early. It is never returned late, even if the process was
+    /// An entry may expire up to 27 ms early. Its time keeps running while the process is
     /// paused. Time is measured by the system clock, which can run up to 10% slow while a time
     /// service slews it, and can stall on a starved virtual machine.
     #[doc(alias = "ttl")]
@@ -187,6 +192,10 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     ///
     /// Replaces an earlier [`hot_ttl`](Self::hot_ttl). Cannot be combined with
     /// [`time_to_idle`](Self::time_to_idle) or `time_to_live_grows`.
+    ///
+    /// Restored entries and those that another peer loaded have their own time to live. Each peer
+    /// counts its own reads, approximately, with one more table lookup per hit. `refresh_ahead`
+    /// measures its fraction against the maximum time to live.
     ///
     /// # Examples
     ///
@@ -338,7 +347,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// with [`Unconfirmed`](crate::Unconfirmed).
     ///
     /// Defaults to 30 seconds. It must not be zero, and values above one hour are treated as one
-    /// hour. As with [`Acked::timeout`](crate::Acked::timeout), time in the publish queue is extra.
+    /// hour. It includes the time in the publish queue.
     pub const fn immediate_timeout(mut self, timeout: Duration) -> Self {
         self.config.immediate_timeout = Some(timeout);
         self
@@ -548,6 +557,9 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<Versioned<V>> {
     /// miss and a load. Use this for values that change often and are read by many peers.
     /// [`CacheStats::replaced`](crate::CacheStats::replaced) counts the replacements. A [`Tier`]
     /// can limit pushing to some keys.
+    ///
+    /// If `encode` panics, the panic reaches the writer and the key is invalidated. If `decode`
+    /// panics, the key stays uncached. Each cache queues at most 16 MiB of values for decoding.
     ///
     /// # Examples
     ///

@@ -42,6 +42,9 @@ use crate::types::{Figure, Rules};
 /// [`Mesh::cache`](crate::Mesh::cache), or with [`Mesh::cache_builder`](crate::Mesh::cache_builder)
 /// to set its capacity and expiry. Keys are byte strings of at most 64 KiB.
 ///
+/// A loader, listener or value that needs its own cache should hold the weak handle from
+/// `downgrade`. A clone would form a cycle that keeps the peer running.
+///
 /// # Examples
 ///
 /// ```
@@ -251,6 +254,10 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// misses immediately, and a background sweep reclaims their memory.
     ///
     /// See also [`invalidate`](Self::invalidate).
+    ///
+    /// Tags are compared by hash. Two collide with a probability of about one in two billion, which
+    /// causes an extra miss. A load is also not stored if one of its tags shares 16 hash bits with
+    /// a tag invalidated while it ran.
     pub fn invalidate_tag<K: AsRef<[u8]>>(&self, tag: K) -> Invalidate<'_, K> {
         Invalidate::tag(self.target(), tag)
     }

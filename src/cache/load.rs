@@ -23,6 +23,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Concurrent calls for one key share a single load and receive its value or its error
     /// (single-flight). Loads affect only the local cache and are never published.
     ///
+    /// A value that replaces a stale one keeps its tags, dependencies and lease.
+    ///
     /// # Examples
     ///
     /// ```

@@ -15,6 +15,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// make the call wait for the whole timeout, so keep it short for tokens from untrusted
     /// clients.
     ///
+    /// The call can also time out if the token's writer has departed, followed by a thousand other
+    /// peers.
+    ///
     /// # Errors
     ///
     /// Returns [`Behind`] if this peer does not catch up in time, which includes the case that the

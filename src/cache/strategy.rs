@@ -116,6 +116,8 @@ impl Plan {
 
     /// Makes an [immediate](Tier::Immediate) write wait for `peers` other peers of its region,
     /// instead of for all that are live.
+    ///
+    /// With fewer live peers, the write takes effect and fails with `Unconfirmed`.
     pub const fn quorum(mut self, peers: usize) -> Self {
         self.quorum = Some(peers);
         self

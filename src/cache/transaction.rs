@@ -174,6 +174,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// A transaction can change 1 to 256 keys and have up to 256 conditions. On a shared cache, the
     /// commit fails with [`TransactionError::NeedsStrong`].
     ///
+    /// Separate `get` calls can see a new value followed by an old one. Transactions are also
+    /// serialized with invalidations by tag, prefix and pattern.
+    ///
     /// # Examples
     ///
     /// ```

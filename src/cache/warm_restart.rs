@@ -144,6 +144,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// The next [local](crate::Invalidate::local) invalidation removes the file, because no peer
     /// could replay it. If one overlaps this call, the result is 0 and there is no file.
     ///
+    /// On Unix, only the owner can read the file.
+    ///
     /// # Errors
     ///
     /// - [`NotConnected`](io::ErrorKind::NotConnected) if this peer has not joined the mesh yet.

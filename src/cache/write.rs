@@ -255,6 +255,9 @@ pub enum Written {
     /// One of the value's leases is not active on this peer, or was not when the write began.
     NoLease,
     /// The backlog of removed values waiting to be dropped is full. See [`Cache`].
+    ///
+    /// Rejected values are dropped on the thread `weft-rejects`. While a `Drop` blocks it, they
+    /// accumulate and the finding `process` counts them.
     Clogged,
     /// This peer left the mesh before the write ended, so **other peers were not notified**.
     ///

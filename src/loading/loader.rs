@@ -4,7 +4,6 @@ use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 
 pub(super) use crate::cache::LoaderError;
 use crate::cache::{Answer, Load};

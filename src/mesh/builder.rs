@@ -243,6 +243,12 @@ impl MeshBuilder {
     /// [`start`](Self::start) fails if the broker rejects the peer, or cannot be reached in about
     /// five seconds. A running peer reconnects indefinitely. While it is disconnected, it declares
     /// no member down and its [horizon](Mesh::horizon) stops, so reads with a staleness bound miss.
+    ///
+    /// Members have synthetic IPv6 addresses, which name their channels and change on restart.
+    /// After a burst of invalidations, further ones wait for up to 4 ms unless they have high
+    /// priority. A peer queues at most 4 MiB in each direction, and drops outgoing packets after
+    /// 250 ms or while disconnected. It probes the broker four times a second, and its timeouts
+    /// grow with the broker's latency. It has no horizon until it has met another peer.
     #[doc(alias("redis", "nats", "kafka", "transport"))]
     #[must_use]
     pub fn broker(mut self, broker: impl Broker) -> Self {

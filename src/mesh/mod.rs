@@ -81,6 +81,11 @@ use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
 /// without a network. Cloning is cheap and returns another handle to the same peer. One process can
 /// take part in several meshes.
 ///
+/// A forked child must start its own mesh. Inherited replicated namespaces fail with
+/// `ReplicatedError::Over`, and their scans are empty. The child releases the peer's UDP
+/// sockets and a gateway's TCP sockets. Broker and store connections and embedded servers stay
+/// open but unused.
+///
 /// # Shutdown
 ///
 /// The peer stays in the mesh until [`leave`](Mesh::leave) is called or its last handle is dropped.

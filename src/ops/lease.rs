@@ -29,6 +29,10 @@ const _: () = assert!(LIFETIME_MAX.as_millis() <= u32::MAX as u128);
 /// Returned by [`Cache::lease`](crate::Cache::lease) and [`Mesh::lease`](crate::Mesh::lease). Lease
 /// names are scoped to a namespace.
 ///
+/// An entry can have 64 leases, tags and dependencies in total, and is removed when its first
+/// lease ends. Each lease adds one clock read to a hit. The cost of a renewal does not depend
+/// on the number of entries.
+///
 /// # Examples
 ///
 /// ```

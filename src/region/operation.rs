@@ -110,6 +110,8 @@ pub enum OperationError {
 /// Created by [`Invalidate::wait`], [`Regions::wait`] and [`Regions::wait_for`]. Awaiting it
 /// returns the [`Operation`]. It must be awaited within a tokio runtime.
 ///
+/// A peer runs at most 1,024 waits at a time.
+///
 /// ```no_run
 /// # async fn example(mesh: weft::Mesh, users: weft::Cache<String>) -> Result<(), Box<dyn std::error::Error>> {
 /// let regions = mesh.regions().await?;
@@ -202,6 +204,11 @@ impl Regions {
     /// Returns the progress of an operation in each [other region](Self::names).
     ///
     /// This takes one round trip between regions, and at most 2.5 seconds.
+    ///
+    /// Operations do not expire, but one stays at `sent` if no gateway knows its writer. That can
+    /// happen once a thousand other processes have exited after it, or after all peers of the
+    /// region have stopped. For a region that the write does not go to, `applied` means that
+    /// nothing remains to be done.
     ///
     /// # Errors
     ///

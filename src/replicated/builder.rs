@@ -144,6 +144,18 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     ///
     /// A sibling takes 131 bytes in addition to its key, value and region name, and 16 bytes for
     /// each other process that has written the key, up to 31.
+    ///
+    /// If one clock happens before another, the later writer had seen the earlier write, or the
+    /// same process made both. Ordered writes can look concurrent, which adds a sibling and loses
+    /// nothing. This happens if the key was deleted or expired between them, if the clock was
+    /// pruned to its newest 32 entries, or if `after` names a write that has not reached a peer
+    /// whose wall clock is more than a day behind. Counters are timestamps, so they do not count
+    /// writes.
+    ///
+    /// A replaced write does not return, unless its replacement is lost with its writer before
+    /// another replica has it. Siblings and clocks are the same in every region, and snapshots
+    /// preserve them. Every replica counts a conflict in `state().conflicts` when a key gains a
+    /// sibling.
     #[doc(alias("vector_clock", "multi_value_register"))]
     pub fn causal(mut self) -> Self {
         if !self.merge.is_causal() {
@@ -226,6 +238,14 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// [`ReplicatedError::InvalidRegion`] unless there are 1 to 32 valid names. Except in a
     /// standalone mesh, it fails with [`ReplicatedError::RegionsNotSeparate`] or
     /// [`ReplicatedError::OutsideRegions`] unless this peer's mesh is one of those regions.
+    ///
+    /// Opening fails with `Terms` if another replica of the region has a different list. If both
+    /// opened during a partition, neither stores the other's values, and one that has met the other
+    /// list is unhealthy and exports no values until it restarts. Gateways discard values that have
+    /// another list or come from a region that is not named.
+    ///
+    /// The list covers the whole namespace, because anti-entropy would treat a missing key as
+    /// deleted.
     #[doc(alias = "residency")]
     pub fn regions(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.regions = Some(names.into_iter().map(Into::into).collect());
@@ -252,6 +272,13 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// replicas. A peer that has [not joined its mesh](crate::Mesh::replica_refusal) logs the reason
     /// and waits until it has. If the namespace is already open in this mesh, the new handle shares it. Settings
     /// that this builder leaves unset are then inherited, and those that it sets must match.
+    ///
+    /// The first replica waits two seconds if it has met other peers, and ten if it looks for them
+    /// and has met none. Without seeds, multicast or a broker, it waits until one second after its
+    /// start. A standalone mesh does not wait.
+    ///
+    /// A replica that opened alone stops serving when it meets two that agree on another codec
+    /// name. If it meets only one, both keep running and report `schema_mismatch`.
     ///
     /// # Errors
     ///

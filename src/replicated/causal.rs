@@ -3,7 +3,7 @@
 //! Each write is a share whose bytes begin with a header: the clock entries of the writes that it
 //! follows, and the writer's region. The write's own entry is not stored. Its actor is the share's
 //! writer ID, and its counter is the version, which the event loop assigns in publishing order.
-//! Decision 061 in `docs/decisions` explains the design, and `proto/WIRE.md` specifies the header.
+//! `docs/decisions/replicated.md` explains the design, and `proto/WIRE.md` specifies the header.
 
 use std::cmp::Reverse;
 

@@ -433,6 +433,10 @@ impl<'a> ReplicatedWrite<'a> {
     /// The clock may come from another peer or region, and then also removes the writes that have yet
     /// to reach this one. Store it as text; a clock that is rebuilt from its entries is accepted only
     /// while this peer has the writes that it names, or their successors.
+    ///
+    /// A clock of another key, or one with a raised counter, fails with `UnknownClock`. One process
+    /// can add 32 siblings to a key by writing after outdated clocks. The next such write fails
+    /// with `TooManySiblings`.
     pub fn after(mut self, clock: &VectorClock) -> Self {
         match &mut self.operation {
             Ok(Operation::Causal(change)) => change.seen = Some(clock.clone()),

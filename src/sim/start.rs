@@ -85,6 +85,13 @@ impl Sim {
     /// The simulator ignores the builder's addresses, ports, multicast group and metadata. A voter
     /// uses the host's simulated disk.
     ///
+    /// A task from `mesh.runtime().spawn` stops while its process is paused, and ends when it
+    /// crashes. A panic in it fails the test. Two runs were identical if their `totals().trace` is
+    /// equal.
+    ///
+    /// Get new handles after a restart. Those of a crashed peer reject writes, but still read what
+    /// it had in memory. The new process has a correct clock.
+    ///
     /// # Panics
     /// Panics if the builder has no name, is invalid or standalone, has a broker or resumes from
     /// saved caches, if a peer of that name is still leaving, or within a tokio runtime.

@@ -20,6 +20,8 @@ use std::fmt;
 /// [`ReplicationStrategy`](crate::ReplicationStrategy) can override it for each write.
 ///
 /// See `docs/guide/tiers.md` for how to choose.
+///
+/// As the mesh's default, `Async` and `Auto` mean `Lazy` for caches without a push codec.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Tier {
@@ -35,6 +37,9 @@ pub enum Tier {
     Lazy,
     /// `Async` for values under 1 KiB that this peer reads at least ten times per write, and `Lazy`
     /// for all others.
+    ///
+    /// A key that is no longer read stops being pushed within 16 writes. After a value of 1 KiB or
+    /// more, the next write is lazy too.
     Auto,
 }
 

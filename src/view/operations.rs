@@ -23,6 +23,10 @@ pub struct OperationStats {
 }
 
 /// Thresholds that [`OperationStats::problems`] and [`Mesh::health`](crate::Mesh::health) check.
+///
+/// The health verdict applies them to the last five minutes. The success rate ignores timeouts
+/// below 900 ms. It counts only after ten failed waits, and the latency after ten successful ones.
+/// Neither counts while the waits of the last five to ten seconds meet it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct HealthRules {

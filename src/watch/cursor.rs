@@ -38,6 +38,9 @@ impl StreamId {
 /// Save a cursor with `to_string` and restore it with `parse`. The text takes about 20 bytes for
 /// each live or recently stopped process. The default cursor, written `0`, starts at the oldest
 /// records that the peer still has.
+///
+/// A stopped process stays in the cursor for about ten minutes. The HTTP API omits a cursor of
+/// more than 1,000 processes.
 #[doc(alias("offset", "resume_token"))]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {

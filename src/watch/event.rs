@@ -165,6 +165,10 @@ pub enum WatchBatch {
 }
 
 /// A record that this peer applied: an invalidation, a write or a message.
+///
+/// A replicated `clear` is a `Value` record with an empty key. In a Redis database, a change to
+/// a collection is a `Key` record, or a `Value` record whose message is internal. A new TTL, or
+/// an edit of a string above 64 KiB, may also be a `Key` record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Applied {

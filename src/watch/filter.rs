@@ -115,6 +115,15 @@ impl WatchFilter {
     ///
     /// The cursor can come from a watch on any peer of the mesh. Records that this peer's repair
     /// log does not have are reported as [`WatchEvent::Lagged`](super::WatchEvent::Lagged).
+    ///
+    /// A peer that joined after more than 4,096 records of a stream, or nearly an hour after its
+    /// first, lacks those records unless it was started with `MeshBuilder::fetch_log`. After a
+    /// partition of more than ten minutes, processed records may be delivered again or reported as
+    /// `Lagged`.
+    ///
+    /// Resuming uses the wall clock to account for stopped processes, and tolerates ten seconds of
+    /// skew. If the peer no longer knows which ones the cursor has missed, `Lagged` names the
+    /// origin `departed peers`.
     #[doc(alias = "resume")]
     #[must_use]
     pub fn after(self, cursor: Cursor) -> Self {

@@ -30,6 +30,8 @@ pub struct Change {
 }
 
 /// One page of results from [`Store::scan`].
+///
+/// The built-in stores return pages of about 4 MiB at most.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     /// The keys and their values, in unspecified order.

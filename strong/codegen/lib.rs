@@ -1,7 +1,7 @@
 //! The part of `protobuf-build` that the build script of `raft-proto` calls, without `protoc`.
 //!
 //! The original has no `protoc` that runs on Apple Silicon or Alpine, and rejects current versions.
-//! See docs/decisions/076.
+//! See docs/decisions/development.md.
 
 use std::path::PathBuf;
 use std::{env, fs};

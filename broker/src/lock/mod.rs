@@ -29,6 +29,19 @@ const NAMESPACE_BYTES_MAX: usize = 64;
 /// Clones share one connection, and a thread that renews the locks and reconnects. No future of
 /// this type needs a particular runtime.
 ///
+/// Each lock is renewed four times per time to live. There are no elections or lock values. A
+/// dropped guard is released in the background, so call `release` before the process exits.
+///
+/// Redis must be version 5 or newer, and allow `EVAL`, `GET`, `SET`, `DEL`, `PEXPIRE` and `TIME` on
+/// `weft:lock:*`. A lock uses the keys `weft:lock:v1:{NAMESPACE:NAME}:owner` and `...:token`, and
+/// the second expires a day after the last grant. The token is the server's time in microseconds,
+/// or the previous token plus one if that is higher.
+///
+/// NATS must allow publishing to the `$KV.weft-locks-*` subjects and the JetStream API. A lock is
+/// the key `v1.NAME`, with `=XX` for bytes other than letters, digits, `-` and `_`, and its token
+/// is the key's revision. The first client creates the bucket on disk with one replica. For more,
+/// create it beforehand with the same time to live, and do not change that while clients run.
+///
 /// # Guarantees
 ///
 /// A lock has one holder at a time, and its tokens increase, only while the server keeps its data

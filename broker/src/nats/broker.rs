@@ -27,6 +27,8 @@ const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 /// `nats+tls://` and `tls://` require TLS, with the certificate options of [`ServerUrl`]. Add
 /// `tls_first=true` if the server or a proxy expects the handshake before the server's greeting.
 ///
+/// A peer tries the servers in order, 200 ms apart, and uses the first that responds.
+///
 /// # Examples
 ///
 /// ```no_run

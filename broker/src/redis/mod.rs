@@ -36,6 +36,12 @@ use crate::ServerUrl;
 /// | `maxlen` | The number of messages that each stream keeps. At least 10; 1,000 by default. |
 /// | `sentinel_user`, `sentinel_password_file` | The Sentinels' credentials, if they differ |
 ///
+/// Pub/Sub uses the channels `weft.GROUP.NAME` in any database, and a Cluster forwards each message
+/// to every node. Streams use the keys `weft.{GROUP}.NAME`, one for each peer and one for
+/// broadcasts, which share a slot and expire 60 seconds after their last entry. A message has at
+/// most 64 KiB. Give every peer the same `maxlen`, because each trims the streams that it writes
+/// to. A new process starts at the end of each stream.
+///
 /// # Examples
 ///
 /// ```

@@ -35,6 +35,11 @@ const SECOND_DELETE_MAX: Duration = Duration::from_secs(600);
 /// Clones share one runner. It keeps its peer in the mesh, and ends when [`stop`](Self::stop) is
 /// called, the last clone is dropped or the peer leaves.
 ///
+/// Retries back off from 100 ms to 5 seconds, and waiting changes of one key merge. The built-in
+/// sinks time out after 5 seconds, or 10 for S3 and HTTP. The runner reconnects every ten seconds
+/// to follow a changed address, and saves its position at most twice a second. Without `fetch_log`,
+/// a restarted candidate recovers only streams of up to 4,096 records.
+///
 /// ```no_run
 /// use weft_broker::sink::{Sink, SinkRunner};
 ///
@@ -88,7 +93,8 @@ impl SinkRunner {
         self.monitor.status()
     }
 
-    /// Returns the conditions that need an operator's attention. `docs/guide/sinks.md` lists them.
+    /// Returns the conditions that need an operator's attention.
+    /// `docs/operations/diagnostics.md` lists them.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         self.monitor.findings()
@@ -148,6 +154,9 @@ impl SinkBuilder {
     ///
     /// A reader that loaded a value before a write can store it in the target after the first
     /// deletion. Choose a delay longer than such a load.
+    ///
+    /// Waiting keys count towards the backlog. The cursor is saved only after the second deletion,
+    /// so a successor repeats both.
     pub fn second_delete(mut self, delay: Duration) -> Self {
         self.rules.second_delete = Some(delay).filter(|delay| !delay.is_zero());
         self
@@ -158,6 +167,9 @@ impl SinkBuilder {
     ///
     /// After a restart of all candidates, the runner then delivers what was waiting and reports a
     /// gap. Without a directory, it cannot tell that from its first start.
+    ///
+    /// The file is written at exit and every five seconds, or less often for a large backlog. An
+    /// unusable one is renamed to `NAME.sink.invalid`.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
         self.rules.directory = Some(directory.into());
         self

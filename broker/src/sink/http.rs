@@ -38,6 +38,11 @@ const BODY_BYTES_MAX: u64 = 64 * 1024;
 ///
 /// Redirects are not followed. Errors and `Debug` output show only the scheme and the host.
 ///
+/// `Retry-After` is obeyed if it is in seconds, up to one minute. The sink waits four times as long
+/// as its slowest recent purge, from 1 to 10 seconds. An abandoned request stays open for the rest
+/// of the 10 seconds, outside the concurrency limit. At most 64 KiB each of a response's headers
+/// and body are read.
+///
 /// ```
 /// # fn main() -> Result<(), weft_broker::BrokerError> {
 /// let sink = weft_broker::sink::HttpSink::new("https://cdn.internal/pages/{key}")?

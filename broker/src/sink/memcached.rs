@@ -40,6 +40,10 @@ const REPLY_BYTES_MAX: u64 = 256;
 /// up to 186 bytes. Other keys can have up to 250. Longer keys are refused. memcached cannot delete
 /// by prefix.
 ///
+/// If your client alters or hashes keys, invalidate the key that memcached stores. Credentials
+/// cannot contain spaces. While one server is down, the others are purged as usual and its keys
+/// wait in up to half of the backlog. The sink tests for its return by deleting `weft:probe`.
+///
 /// # Examples
 ///
 /// ```

@@ -19,6 +19,13 @@ const SCAN_COUNT: usize = 1_000;
 /// It takes the standalone, Cluster and Sentinel URLs of a [`RedisBroker`](crate::RedisBroker).
 /// Deleting a prefix scans the whole database on every primary, once for all that are waiting.
 ///
+/// The scan does not delay single keys, and can miss keys that move during a resharding.
+///
+/// A deposed primary can accept deletions that its successor never receives, so after a change of
+/// primary the runner repeats the last minute's deliveries. It reports a gap if they exceed 64 MiB
+/// or another process made them. Without permission for `INFO`, a new server at the same address
+/// goes unnoticed.
+///
 /// # Examples
 ///
 /// ```

@@ -20,6 +20,8 @@ use crate::{BrokerError, ServerUrl};
 /// [JSON form](super::Event::json). A retry or a failover can append an event again, so consumers
 /// deduplicate by `id`.
 ///
+/// A change of primary is handled as for `RedisSink`.
+///
 /// # Examples
 ///
 /// ```

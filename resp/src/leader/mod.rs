@@ -1,6 +1,6 @@
 //! Choosing the agent that executes writes, and the messages between agents.
 //!
-//! Leadership follows from membership, without votes or a log. Decision 056 in `docs/decisions`
+//! Leadership follows from membership, without votes or a log. `docs/decisions/redis.md`
 //! gives the rules and their limits.
 
 mod clock;

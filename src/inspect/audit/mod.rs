@@ -1,7 +1,7 @@
 //! Audits, which compare digests of the peers' copies to find values that should not differ.
 //!
 //! The `auditor` has no I/O, so that the simulator can run it. `serve` connects the
-//! `responder` to the RPC `weft.audit`. Decision 069 in `docs/decisions` explains the design.
+//! `responder` to the RPC `weft.audit`. `docs/decisions/operations.md` explains the design.
 
 mod auditor;
 mod exchange;

@@ -252,6 +252,9 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
 
     /// Like [`acked`](Self::acked), but waits for every member that is live when the record gets
     /// its sequence number.
+    ///
+    /// Outside a standalone mesh, this needs at least one other live peer. A member that leaves
+    /// gracefully during the wait is not awaited.
     pub fn acked_by_all(self) -> Acked<'a>
     where
         K: Send + 'a,

@@ -247,6 +247,10 @@ impl GatewayBuilder {
     /// independent of [`MeshBuilder::broker`](crate::MeshBuilder::broker).
     ///
     /// A connection through a broker fails after five seconds of silence, instead of two.
+    ///
+    /// Duplicate messages are dropped. A lost or reordered one ends the connection, and the
+    /// gateways resume from their cursors, usually within a second. A gateway has at most 256
+    /// connections through the broker.
     pub fn broker(mut self, broker: impl Broker) -> Self {
         self.broker = Some(DynBroker::new(broker));
         self
@@ -311,6 +315,10 @@ impl GatewayBuilder {
     /// A region whose gateways all restart then resumes its imports instead of flushing. Under the
     /// [strict](crate::HorizonPolicy::Strict) policy, a restarted gateway also withholds the lag and
     /// `applied` until the members that it knew have been met or [forgotten](Mesh::forget).
+    ///
+    /// The file is written at most once a second. Its first line is `weft-gateway 1 CLUSTER
+    /// REGION`, and the others are `cursor REGION CHECKPOINT` or `member NAME GENERATION`. A file
+    /// that is damaged, or belongs to another cluster, region or version, is logged and replaced.
     pub fn directory(mut self, directory: impl Into<std::path::PathBuf>) -> Self {
         self.directory = Some(directory.into());
         self

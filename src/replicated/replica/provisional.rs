@@ -3,7 +3,7 @@
 //! Such a *provisional* replica cannot tell a first start from a restart behind a broken link. It
 //! serves at once, but takes its versions from a counter that is below the versions of all writes
 //! that it has not seen. When it learns of such writes, it holds its own until it has copied them,
-//! and then uses ordinary versions. Decision 078 has the reasons.
+//! and then uses ordinary versions. `docs/decisions/replicated.md` has the reasons.
 //!
 //! The replicas of a region with a gateway share that state and the counter, until the gateway has
 //! compared the namespace with another region.

@@ -81,6 +81,10 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     /// permanent error is discarded, invalidated and counted in `weft_store_owed_lost_total`. A queued
     /// [`put_many`](StoredCache::put_many) is stored or discarded whole. A write replaces an earlier
     /// one in the queue only if it is the next write of all that one's keys.
+    ///
+    /// Until the circuit breaker opens, each write may wait for the timeout before it is queued. A
+    /// queued write that fails with a transient error moves behind the others. If one is discarded,
+    /// the writes that it had replaced are lost with it.
     #[doc(alias("write_behind", "write_back"))]
     pub fn owed_writes(mut self, changes: usize) -> Self {
         self.queue_keys_max = changes;

@@ -88,6 +88,9 @@ impl<'a, V: Clone + Send + Sync + 'static> WarmUp<'a, V> {
     /// Each run selects the keys again, and [`prefix`](Self::prefix) and [`limit`](Self::limit) then
     /// narrow the selection. A key that was invalidated or has expired is not selected until it has
     /// been fetched again.
+    ///
+    /// The keys are read 100 per store call. Their eviction marks are then lowered, so that keys
+    /// which are no longer read give way to others.
     pub fn hot(mut self, keys: usize) -> Self {
         self.hot_keys = Some(keys);
         self

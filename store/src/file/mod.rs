@@ -37,6 +37,9 @@ const PROBE_FILE: &str = "weft-write-probe";
 ///
 /// While the disk is full, writes fail with [`StoreError::Transient`] and reads continue. The store
 /// recovers by itself when it can write again.
+///
+/// Reads wait while the store reopens after a full disk. An index of expiry times keeps sweeps
+/// from reading live values. A store without the index gets one in its first sweep.
 #[derive(Clone)]
 pub struct FileStore {
     shared: Arc<Shared>,

@@ -31,6 +31,19 @@ use crate::store::{Change, Page, Store, StoreError, Stored};
 ///
 /// Prefer [`connect`](Self::connect), which recovers from failovers and silent connections.
 ///
+/// A connection counts as silent after two seconds. Reading a foreign key is an error, except
+/// that another hash counts as missing. Deletes and reads keep working at `maxmemory`.
+///
+/// A read is one pipeline, and a write is one Lua script. After a write with an unknown
+/// outcome, the store keeps a key named `{prefix}~weft-fence:…` for an hour, which rejects that
+/// write if it arrives late. A cache's write also carries its deadline on the server's clock,
+/// unless the server denies `TIME`. Reading that clock adds a round trip to the first write,
+/// and to one after a long idle period.
+///
+/// If the server denies `EVAL`, the store logs a warning and uses transactions. These take two
+/// round trips, run one at a time and have no deadline. `WATCH` rejects a delayed one if any
+/// client has written its keys since.
+///
 /// # Redis Cluster
 ///
 /// Pass a `redis::cluster_async::ClusterConnection` that reads from primaries to

@@ -31,6 +31,14 @@ use thiserror::Error;
 /// Each write is one transaction. Writes use at most three quarters of the pool, so that blocked
 /// writes leave connections for reads. The store closes connections that have gone silent or that
 /// lead to a read-only server, and the pool replaces them.
+///
+/// A read is one statement, or a few for thousands of keys. A write takes three or four round
+/// trips. In PostgreSQL, and in MySQL writes that also set keys, a deletion first upserts a
+/// placeholder row to lock its key, which insert triggers can see. Both servers end a write
+/// that waits more than five seconds for a lock or for its client, plus one second per MiB.
+///
+/// Expired rows are deleted once a minute, 1,000 at a time. A sweep abandons a batch after five
+/// seconds if other calls had to wait for a connection.
 #[derive(Clone, Debug)]
 pub struct SqlStore<P> {
     pool: P,

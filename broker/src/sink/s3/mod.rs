@@ -33,6 +33,10 @@ const INVALID_KEY_CODES: [&str; 2] = ["KeyTooLongError", "XMinioInvalidObjectNam
 /// A key is refused if it is not UTF-8, has more than 1,024 bytes, or has `.` or `..` as a path
 /// segment, which some servers resolve to another object. Deleting a prefix lists its objects.
 ///
+/// A key of only slashes is refused too. Keys are deleted up to 1,000 at a time, or singly if XML
+/// cannot carry them. A key that fails is set aside, even after `AccessDenied`. In a versioned
+/// bucket, a deletion adds a delete marker.
+///
 /// # Examples
 ///
 /// ```
