@@ -91,6 +91,7 @@ mod directory;
 pub mod extension;
 #[doc(hidden)]
 pub mod file;
+mod finding;
 #[doc(hidden)]
 pub mod hostile;
 pub mod inspect;
@@ -145,7 +146,7 @@ pub use crate::loading::{FetchError, LoadingCache};
 pub use crate::mesh::{Key, Mesh, MeshBuilder, StartError};
 #[doc(inline)]
 pub use crate::replicated::Replicated;
-#[doc(hidden)]
+#[doc(hidden, no_inline)]
 pub use crate::root_aliases::*;
 #[doc(inline)]
 pub use crate::watch::{Watch, WatchEvent, WatchFilter};

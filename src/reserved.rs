@@ -1,5 +1,7 @@
-//! The tags and key prefixes that mark internal entries of a replicated namespace.
+//! The tags and key prefixes that mark internal entries of a replicated namespace or of metadata.
 
+/// The metadata entry that names a peer's failure-detector profile. It is exempt from the limit.
+pub(crate) const DETECTOR_KEY: &str = "weft.detector";
 /// The tag of entries that only an [extension](crate::extension) can interpret.
 ///
 /// [`Replicated::get`](crate::Replicated::get) fails for such an entry, and

@@ -4,11 +4,7 @@
 //! of them is dropped. If any interleaving lets a reader follow a pointer without a guard, the
 //! reader finds freed memory.
 
-#![expect(
-    missing_docs,
-    clippy::new_without_default,
-    reason = "mirrors the interface of `sync`, for tests only"
-)]
+#![expect(clippy::new_without_default, reason = "mirrors the interface of `sync`, for tests only")]
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};

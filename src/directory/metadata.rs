@@ -9,11 +9,11 @@ use std::sync::Arc;
 use chitchat::{ChitchatId, NodeState};
 use thiserror::Error;
 
+use crate::reserved::DETECTOR_KEY;
+
 /// Maximum metadata entries per peer. A few dozen are in use, and 256 entries of the maximum size
 /// still propagate within minutes.
 pub(crate) const FACTS_MAX: usize = 256;
-/// The entry that names a peer's failure-detector profile. It does not count towards the maximum.
-pub(crate) const DETECTOR_KEY: &str = "weft.detector";
 /// Maximum key length. Keys must be ASCII, because chitchat treats the first byte of a key as its
 /// first character.
 pub(crate) const FACT_KEY_BYTES_MAX: usize = 64;

@@ -40,8 +40,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use self::fragment::SECTION_BYTES_MAX;
+pub(crate) use self::metadata::FACT_VALUE_BYTES_MAX;
 pub use self::metadata::InvalidFact;
-pub(crate) use self::metadata::{DETECTOR_KEY, FACT_VALUE_BYTES_MAX};
 use self::shared::{Commands, Shared};
 pub(crate) use self::stats::DirectoryStats;
 use self::supervisor::Supervisor;

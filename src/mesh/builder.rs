@@ -805,7 +805,7 @@ impl MeshBuilder {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let mut metadata = vec![
             ("version".to_owned(), version),
-            (crate::directory::DETECTOR_KEY.to_owned(), self.failure_detector.to_string()),
+            (crate::reserved::DETECTOR_KEY.to_owned(), self.failure_detector.to_string()),
         ];
         metadata.extend(self.metadata);
         let name = PeerName::new(&profile.name)?;

@@ -238,8 +238,8 @@ impl Readiness {
 
 #[cfg(test)]
 mod tests {
-    use super::super::StreamStatus;
     use super::*;
+    use crate::view::StreamStatus;
 
     fn status(change: impl FnOnce(&mut Status)) -> Status {
         let mut status = Status::default();

@@ -49,13 +49,13 @@ pub use self::key_requests::KeyRequest;
 pub(crate) use self::key_requests::{KeyRequestExchange, KeyRequests};
 pub(crate) use self::namespace::NamespaceRef;
 pub(crate) use self::resumption::{Resumption, State};
+use crate::finding::{Finding, Refusals};
 use crate::key_trace::KeyTraces;
 use crate::mailbox::Mailbox;
 use crate::region_traffic::RegionTraffic;
 use crate::rpc::Handlers;
 use crate::runtime::Runtime;
 use crate::types::{CacheError, Figure, MeshTiers, NAMESPACES_MAX, NamespaceError, Scopes};
-use crate::view::{Finding, Refusals};
 
 /// The reason of a flush that replaces lost records of another region. Peers recognise the flush by
 /// this text, so it must not change.

@@ -67,17 +67,6 @@ pub(super) fn admit(
     None
 }
 
-/// Returns whether the latest write that needed room was refused, and there is still none.
-pub(super) fn is_full(shared: &ReplicaShared) -> bool {
-    let lacked = shared.lacked_bytes.load(Relaxed);
-    let is_full = lacked > 0 && shared.storage.bytes() + lacked > shared.limit;
-    if !is_full {
-        // A failure means that another write was refused just now.
-        let _ = shared.lacked_bytes.compare_exchange(lacked, 0, Relaxed, Relaxed);
-    }
-    is_full
-}
-
 /// Checks a whole batch, and returns how many bytes each of its records adds.
 pub(super) fn admit_batch(
     shared: &ReplicaShared,

@@ -191,6 +191,17 @@ pub(super) struct ReplicaShared {
 }
 
 impl ReplicaShared {
+    /// Returns whether the latest write that needed room was refused, and there is still none.
+    fn is_full(&self) -> bool {
+        let lacked = self.lacked_bytes.load(Relaxed);
+        let is_full = lacked > 0 && self.storage.bytes() + lacked > self.limit;
+        if !is_full {
+            // A failure means that another write was refused just now.
+            let _ = self.lacked_bytes.compare_exchange(lacked, 0, Relaxed, Relaxed);
+        }
+        is_full
+    }
+
     pub(super) fn is_synced(&self) -> bool {
         *self.sync_state.borrow() == SyncState::Synced
     }
@@ -419,7 +430,7 @@ impl ReplicaTable {
                 let text = format!("namespace {name} is unavailable: {reason}");
                 Problem { code: "replica_unavailable", peer: None, text }
             }));
-            all.extend(super::capacity::is_full(&shared).then(|| {
+            all.extend(shared.is_full().then(|| {
                 let text = format!(
                     "namespace {name} is full at {limit} bytes, and refuses writes; delete values, \
                      or raise the limit (--replicated-limit) on every replica"

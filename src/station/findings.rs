@@ -10,7 +10,7 @@ use weft_proto::spread::PathFault;
 use weft_proto::time::Now;
 
 use super::{Station, Surroundings};
-use crate::directory::DETECTOR_KEY;
+use crate::reserved::DETECTOR_KEY;
 use crate::seeds::Seeds;
 use crate::text::shell_word;
 use crate::view::Severity::{Critical, Info, Warning};

@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use weft_strong::Fault;
 
+use crate::finding::Severity::{Critical, Warning};
+use crate::finding::{Finding, LASTING};
 use crate::registry::Registry;
-use crate::view::Severity::{Critical, Warning};
-use crate::view::{Finding, LASTING};
 
 /// Replaces the findings of strong mode. One that continues keeps the time at which it is due, even
 /// if its explanation changes.

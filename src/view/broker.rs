@@ -1,7 +1,7 @@
 //! The state of a connection to a message broker.
 
-use super::finding::{Finding, Severity};
 use super::metrics::Traffic;
+use crate::finding::{Finding, Severity};
 
 /// The state of a peer's or gateway's connection to its [broker](crate::broker).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,23 +4,19 @@
 
 mod broker;
 mod coherence;
-mod finding;
 mod horizon;
 mod metrics;
 mod operations;
 mod paths;
-mod refusals;
 mod status;
 
 pub use self::broker::BrokerStatus;
-pub use self::finding::{Finding, Health, Severity};
 pub use self::horizon::{HorizonPolicy, HorizonStatus};
 pub use self::metrics::{Family, MetricKind, Metrics, ReplicatedMetrics, Sample, Traffic};
 pub use self::operations::{HealthRules, InvalidHealthRules, OperationStats};
 pub(crate) use self::paths::{MemberPath, Paths};
-pub use self::refusals::LASTING;
-pub(crate) use self::refusals::Refusals;
 pub(crate) use self::status::View;
 pub use self::status::{
     Flushes, Member, MemberState, MulticastStatus, SocketStatus, Status, StreamState, StreamStatus,
 };
+pub use crate::finding::{Finding, Health, LASTING, Severity};

@@ -8,10 +8,10 @@ use weft_proto::key::KeyId;
 use weft_proto::wire::seal::Suite;
 
 use super::broker::BrokerStatus;
-use super::finding::Finding;
 use super::horizon::HorizonStatus;
 use super::metrics::Metrics;
 use super::paths::Paths;
+use crate::finding::Finding;
 
 /// A consistent snapshot of the peer's state, published by the event loop.
 #[derive(Clone, Debug, Default)]

@@ -40,19 +40,20 @@ fn library_layers() -> Vec<Layer> {
         "strong",
     ];
     const DRIVER: &[&str] = &["net", "directory", "view", "broker", "watch"];
-    let core_and = |modules: &[&'static str]| [&["bugs"], CORE, modules].concat();
+    let core_and = |modules: &[&'static str]| [&["bugs", "finding"], CORE, modules].concat();
 
     let mut order = vec![
         layer("bugs"),
         layer("reserved").only(&[]),
+        layer("finding").only(&[]),
         layer("text"),
         layer("file"),
         layer("log").only(&[]),
         layer("trace").only(&["log"]),
         layer("net").only(&["log"]),
-        layer("directory").only(&["log"]),
+        layer("directory").only(&["reserved", "log"]),
         layer("region_traffic").only(&[]),
-        layer("view").only(&["region_traffic"]),
+        layer("view").only(&["finding", "region_traffic"]),
         layer("broker").only(&["log", "view"]),
         layer("watch").only(&["bugs", "reserved"]),
         layer("seeds").only(&["text", "file", "log"]),
@@ -61,13 +62,16 @@ fn library_layers() -> Vec<Layer> {
     order.extend(CORE.iter().map(|name| layer(name).except(DRIVER)));
     order.extend([
         layer("peer").only(&core_and(&["log", "trace"])),
-        layer("station")
-            .only(&core_and(&["log", "text", "view", "watch", "seeds", "runtime", "peer"])),
+        layer("station").only(&core_and(&[
+            "reserved", "log", "text", "view", "watch", "seeds", "runtime", "peer",
+        ])),
         layer("run").except(&["trace"]),
         layer("inspect").except(&["trace"]),
         layer("mesh").except(&["text", "file", "trace", "peer"]),
         layer("presets").only(&core_and(&["run", "mesh"])),
         layer("region").only(&core_and(&[
+            "text",
+            "file",
             "log",
             "region_traffic",
             "view",

@@ -1,8 +1,13 @@
 //! Findings: conditions that need an operator's attention, each with a stable code and a remedy.
 
+mod refusals;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::refusals::LASTING;
+pub(crate) use self::refusals::Refusals;
 
 /// How much a [`Finding`] affects the mesh.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::finding::{Finding, Severity};
+use super::{Finding, Severity};
 
 /// A refusal is reported once it has lasted this long, which exceeds an election or a handover.
 pub const LASTING: Duration = Duration::from_secs(5);
