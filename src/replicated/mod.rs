@@ -6,7 +6,7 @@
 //! # let mesh = weft::Mesh::standalone("shop").start().await?;
 //! let flags = mesh.replicated("flags", weft::Raw).open().await?;
 //! flags.set("checkout", &"on".to_owned()).await?;
-//! assert_eq!(flags.get("checkout").as_deref(), Some("on"));
+//! assert_eq!(flags.get("checkout")?.as_deref(), Some("on"));
 //! # Ok(()) }
 //! ```
 //!
