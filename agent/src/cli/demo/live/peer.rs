@@ -22,7 +22,7 @@ pub(in crate::cli) const SUBCOMMAND: &str = "demo-live-peer";
 
 /// The smallest Raft group that survives a kill.
 pub(super) const SERVERS_MAX: usize = 3;
-/// A removal fails if a voter creates a file meanwhile, which is rare.
+/// A removal fails if a voter creates a file at the same time, which is rare.
 const REMOVALS_MAX: usize = 3;
 const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
 
