@@ -57,8 +57,9 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 ///
 /// Sinks, which forward invalidations to external caches, are `[[sink]]` tables in the file.
 ///
-/// With --resp, a shutdown first closes that address, finishes the commands in flight and hands
-/// over the leadership, which takes up to three seconds.
+/// With --resp, a shutdown first lets the clients of blocking pops finish with their items. It then
+/// closes that address, finishes the commands in flight and hands over the leadership. This takes
+/// up to four seconds.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

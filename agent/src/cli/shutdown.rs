@@ -16,9 +16,9 @@ use super::signals::Signals;
 use crate::http::Namespaces;
 use crate::http::types::{LeaveResponse, SCHEMA};
 
-/// The Redis-protocol server takes up to three seconds to hand leadership over. Sinks deliver
-/// for up to two of the same seconds.
-const HANDOVER_TIMEOUT: Duration = Duration::from_millis(3_250);
+/// The Redis-protocol server takes up to four seconds to wait for its consumers and hand leadership
+/// over. Sinks deliver for up to two of the same seconds.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(4_250);
 /// How long the handover and saving together may delay the leave.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The mesh takes up to a second to hand the Raft leadership over, waits two seconds for another

@@ -3,6 +3,9 @@
 //! A client waits on its own agent. When one of its keys has items, the command runs on the leader
 //! again, and the client keeps its place if another agent's client was faster. `XREAD` takes
 //! nothing, so it runs locally, for all of its clients at once.
+//!
+//! An agent that is stopping starts no more pops, so that its consumers can finish with their items
+//! before it closes their connections.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
@@ -70,6 +73,27 @@ impl Engine {
         }
         client.activity = Activity::Parked(pending);
         self.mark_ready(id);
+    }
+
+    /// Parks a client instead of starting its pop, if this agent is stopping. Returns whether it did.
+    ///
+    /// A client that was not waiting already gets no timeout, because its connection closes soon.
+    pub(super) fn withhold_pop(&mut self, id: ClientId) -> bool {
+        if !self.progress.is_stopping() {
+            return false;
+        }
+        let Some(client) = self.clients.get_mut(id) else { return false };
+        match take(&mut client.activity) {
+            Activity::Requesting(pending) if pending.is_pop && pending.sent.is_none() => {
+                client.activity = Activity::Parked(pending);
+                self.mark_ready(id);
+                true
+            }
+            activity => {
+                client.activity = activity;
+                false
+            }
+        }
     }
 
     /// Runs the commands again that the changed keys may satisfy.

@@ -77,6 +77,8 @@ pub(super) struct Client {
     pub(super) watched_at: Option<MemberId>,
     /// The keys of its blocking command, and when that times out.
     pub(super) blocked: Option<(Block, Option<Duration>)>,
+    /// Whether a blocking pop has given it an item, and it has not yet come back for another.
+    pub(super) has_item: bool,
     /// Its channels, patterns and shard channels.
     pub(super) subscriptions: [BTreeSet<Rc<[u8]>>; 3],
     pub(super) subscription_bytes: usize,
@@ -119,6 +121,8 @@ pub(super) struct Pending {
     pub(super) is_local: bool,
     /// Whether it concerns a strong database, and so does not involve the leader.
     pub(super) is_strong: bool,
+    /// Whether it is a blocking command that takes an item, such as `BRPOP`.
+    pub(super) is_pop: bool,
     /// For `EXEC`, all queued commands, including those that the connection's own agent runs.
     pub(super) queued: Option<Commands>,
     /// For `EVALSHA`, the name and the digest, which the request has replaced.
@@ -180,6 +184,11 @@ impl Client {
     /// Returns whether it would read a push.
     pub(super) fn is_listening(&self) -> bool {
         self.ending < Ending::AfterReply && !matches!(self.activity, Activity::BackingUp)
+    }
+
+    /// Returns whether it is working on an item of a blocking pop, or may be about to get one.
+    pub(super) fn is_consuming(&self) -> bool {
+        self.has_item || matches!(&self.activity, Activity::Requesting(pending) if pending.is_pop)
     }
 
     /// Returns whether the keys that the current command reads must be tracked.
@@ -260,6 +269,7 @@ impl Clients {
             watches: 0,
             watched_at: None,
             blocked: None,
+            has_item: false,
             subscriptions: Default::default(),
             subscription_bytes: 0,
             awaits_census: false,

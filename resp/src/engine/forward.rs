@@ -13,9 +13,10 @@ use weft::extension::{After, MESSAGE_BYTES_MAX, MemberId};
 
 use super::Engine;
 use super::client::{Activity, ClientId, Ending, Pending};
+use crate::acl::Categories;
 use crate::bugs::Bug;
 use crate::command::args::is;
-use crate::command::{Error, Refusal};
+use crate::command::{self, Error, Refusal};
 use crate::leader::{Commands, Message, Outcome, RemoteClock, Request};
 use crate::protocol::Reply;
 
@@ -58,7 +59,12 @@ impl Requests {
 impl Engine {
     /// Runs commands on the leader, or on this agent if they are `is_local`. The client waits.
     pub(super) fn request(&mut self, id: ClientId, commands: Commands, is_local: bool) {
-        let pending = self.new_request(id, commands, is_local);
+        let mut pending = self.new_request(id, commands, is_local);
+        let client = &mut self.clients[id];
+        pending.is_pop = command::find(client.last_command.1.as_bytes())
+            .is_some_and(|spec| spec.is(Categories::BLOCKING) && spec.is_write());
+        // A pop that is pipelined behind another does not show that the first item was handled.
+        client.has_item &= !pending.is_pop || client.output.len() > 0;
         self.submit(id, pending);
     }
 
@@ -92,6 +98,7 @@ impl Engine {
             is_local: is_local && (self.is_strong(id) || !self.forwards_reads()),
             lapses_at: None,
             is_strong: false,
+            is_pop: false,
             queued: None,
             by_digest: None,
             sent: None,
@@ -107,6 +114,9 @@ impl Engine {
         pending.is_strong = self.is_strong_request(&pending.request);
         let (is_strong, db) = (pending.is_strong, pending.request.db);
         self.clients[id].activity = Activity::Requesting(pending);
+        if self.withhold_pop(id) {
+            return;
+        }
         if is_strong {
             let submitted = self.modes.check_agreement(db);
             #[cfg(feature = "strong")]
@@ -120,7 +130,7 @@ impl Engine {
     /// Executes or sends the requests that have waited, as far as that is possible now.
     pub(super) fn route_unsent(&mut self) {
         for id in take(&mut self.requests.unsent) {
-            if self.route(id) {
+            if self.withhold_pop(id) || self.route(id) {
                 self.runnable.push(id);
             } else {
                 self.requests.unsent.push_back(id);
@@ -284,6 +294,7 @@ impl Engine {
             return self.announce_changes(None);
         }
         let start = client.output.reply.bytes.len();
+        client.has_item |= pending.is_pop;
         client.db = outcome.db.min(crate::config::DATABASES - 1);
         match &pending.queued {
             Some(queued) => {

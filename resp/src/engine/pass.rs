@@ -9,7 +9,7 @@ use weft::Replicated;
 use weft::extension::{After, Change, ChangeKind, MemberId, Update};
 
 use super::Engine;
-use super::client::{ClientId, Ending};
+use super::client::{Client, ClientId, Ending};
 use crate::bugs::Bug;
 use crate::config::{DATABASES, Eviction};
 use crate::keyspace::{Keyspace, Retention};
@@ -23,8 +23,13 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The size of the journal at which further writes wait for the batch in flight.
 const JOURNAL_BYTES_MAX: usize = 1 << 20;
-/// How long leaving may take.
+/// How long a stopping agent waits for its consumers. They need a few round trips, but may be slow
+/// to get the processor.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long leaving may take after that.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long both may take together, which leaves an agent time to save its snapshots.
+const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 /// The first round of confirmations shows that no agent sends further requests, and the second that
 /// all have their responses.
 const FAREWELL_ROUNDS: u8 = 2;
@@ -59,6 +64,8 @@ pub(super) struct Progress {
     next_tick: Duration,
     next_heartbeat: Duration,
     last_leader: Option<String>,
+    /// When the agent was asked to stop. It begins to leave once its consumers are done.
+    stopping_since: Option<Duration>,
     leaving: Option<Leaving>,
 }
 
@@ -71,6 +78,10 @@ struct Leaving {
 impl Progress {
     pub(super) const fn is_serving(&self) -> bool {
         self.is_loaded && self.refusal.is_none()
+    }
+
+    pub(super) const fn is_stopping(&self) -> bool {
+        self.stopping_since.is_some()
     }
 
     pub(super) const fn is_leaving(&self) -> bool {
@@ -131,7 +142,7 @@ impl Engine {
         }
         if update.is_stopped {
             self.leave();
-            self.progress.leaving.iter_mut().for_each(|leaving| leaving.deadline = now);
+            self.hand_over(now);
         }
         self.run_waiting();
     }
@@ -145,6 +156,7 @@ impl Engine {
             self.progress.submitted += 1;
             self.extension.write(self.keyspace.take_journal());
         }
+        self.step_draining();
         self.step_election();
         self.step_leaving();
         self.step_census();
@@ -166,17 +178,41 @@ impl Engine {
         timers.fold(self.progress.next_tick, Duration::min).saturating_sub(self.now)
     }
 
-    /// Stops taking commands, finishes those in flight and hands over the leadership.
+    /// Stops serving blocking pops, and hands over once the consumers are done with their items.
+    ///
+    /// A popped item exists only in its consumer, which may need further commands on any connection
+    /// to keep it. Celery, for example, then records the job as unacknowledged, and drops it if
+    /// that fails or if another of its connections closes first.
     pub(crate) fn leave(&mut self) {
-        if self.progress.leaving.is_none() {
-            self.progress.leaving =
-                Some(Leaving { deadline: self.now + LEAVE_TIMEOUT, round: (0, 0) });
-            self.election.leave();
-            self.clients
-                .select(|_| true)
-                .into_iter()
-                .for_each(|id| self.close(id, Ending::AfterReply));
+        self.progress.stopping_since.get_or_insert(self.now);
+        self.step_draining();
+    }
+
+    /// Returns whether this agent still takes new connections and commands.
+    pub(crate) const fn is_accepting(&self) -> bool {
+        !self.progress.is_leaving()
+    }
+
+    fn step_draining(&mut self) {
+        if let Some(since) = self.progress.stopping_since
+            && !self.progress.is_leaving()
+            && (self.now >= since + DRAIN_TIMEOUT || !self.clients.iter().any(Client::is_consuming))
+        {
+            // A pause of the process must not use up the time for the handover.
+            let drained = self.now.saturating_sub(since).min(DRAIN_TIMEOUT);
+            self.hand_over(self.now + LEAVE_TIMEOUT.min(STOP_TIMEOUT.saturating_sub(drained)));
         }
+    }
+
+    /// Stops taking commands, finishes those in flight and hands over the leadership.
+    fn hand_over(&mut self, deadline: Duration) {
+        if let Some(leaving) = &mut self.progress.leaving {
+            leaving.deadline = deadline;
+            return;
+        }
+        self.progress.leaving = Some(Leaving { deadline, round: (0, 0) });
+        self.election.leave();
+        self.clients.select(|_| true).into_iter().for_each(|id| self.close(id, Ending::AfterReply));
     }
 
     pub(crate) fn has_left(&self) -> bool {

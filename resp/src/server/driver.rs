@@ -48,8 +48,10 @@ impl Driver {
                 engine.open(&databases);
             }
             if requests.leave {
-                self.acceptor.close();
                 engine.leave();
+            }
+            if !engine.is_accepting() {
+                self.acceptor.close();
             }
             let registry = self.poll.registry();
             self.connections.read(&mut engine);

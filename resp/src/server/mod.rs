@@ -152,10 +152,12 @@ impl Server {
         self.shared.stats().clone()
     }
 
-    /// Stops the server gracefully, which takes at most about three seconds.
+    /// Stops the server gracefully, which takes at most about four seconds.
     ///
-    /// The server closes its listeners, finishes the commands in flight, hands leadership over to
-    /// another server if it is the leader, and disconnects its clients.
+    /// The server stops serving blocking pops such as `BRPOP`. It serves other commands for up to
+    /// two seconds, until each client that has popped an item blocks again or disconnects. It then
+    /// closes its listeners, finishes the commands in flight, hands leadership over to another
+    /// server if it is the leader, and disconnects its clients.
     pub async fn leave(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
         self.request(|requests| requests.leave = true);

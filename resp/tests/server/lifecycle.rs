@@ -1,6 +1,8 @@
 //! Loading, statistics, leaving and stopping.
 
 use std::net::TcpStream;
+use std::pin::pin;
+use std::task::{Context, Waker};
 
 use pollster::block_on;
 use weft_resp::{Config, Listen, Server, StartError};
@@ -76,4 +78,20 @@ fn leave_hands_leadership_and_data_over() {
     block_on(leader.server.leave());
     assert_eq!(client.run("INCR n"), ":3");
     assert!(nodes[0].server.stats().is_leader);
+}
+
+#[test]
+fn leave_accepts_connections_while_a_consumer_has_an_item() {
+    let node = Node::single(Config::default());
+    let mut consumer = node.client();
+    assert_eq!(consumer.run("RPUSH jobs first"), ":1");
+    assert!(consumer.run("BLPOP jobs 0").ends_with("first"));
+    // The first poll makes the request, which the server has seen by the second `PING`.
+    let mut leave = pin!(node.server.leave());
+    assert!(leave.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    (0..2).for_each(|_| assert_eq!(consumer.run("PING"), "+PONG"));
+    assert_eq!(node.client().run("SADD unacked first"), ":1");
+    drop(consumer);
+    block_on(leave);
+    assert!(TcpStream::connect(node.addr()).is_err());
 }

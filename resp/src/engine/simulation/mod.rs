@@ -10,6 +10,7 @@
 //! | `races` | The same proof for races that random runs rarely hit |
 //! | `guarantees` | One test for each documented outcome, including the unwelcome ones |
 //! | `outages`, `starts` | One agent or link is in trouble, starts alone or has other settings |
+//! | `consumers` | A shutdown lets the consumers of a queue record their jobs |
 //! | `order` | Followers show the leader's writes in order, and each transaction whole |
 //! | `atomic` | Atomicity at the limits of the server, and valid databases after a partition |
 //! | `storage` | Packed collections, and the cost of commands on large keys |
@@ -23,6 +24,7 @@
 mod atomic;
 mod checkers;
 mod cluster;
+mod consumers;
 mod guarantees;
 mod history;
 mod injected_bugs;

@@ -258,3 +258,18 @@ fn agent_without_the_setting_refuses_the_database() {
     cluster.run_for(seconds(10));
     cluster.check(id, &[("SET k v", "OK")]);
 }
+
+#[test]
+fn consumer_records_its_job_and_gets_no_other_during_shutdown() {
+    let mut cluster = Cluster::strong(1, 3, settings(3));
+    let agents = cluster.agents();
+    let [consumer, other] = [0, 1].map(|index| cluster.connect_strong(agents[index]));
+    cluster.check(consumer, &[("RPUSH jobs a b", "2"), ("BLPOP jobs 0", "[jobs a]")]);
+    cluster.leave(agents[0]);
+    cluster.run_for(seconds(1));
+    cluster.check(consumer, &[("SET unacked a", "OK")]);
+    cluster.send(consumer, "BLPOP jobs 0");
+    cluster.run_for(seconds(5));
+    assert_eq!(cluster.receive(consumer), None);
+    cluster.check(other, &[("GET unacked", "a"), ("LPOP jobs", "b")]);
+}
