@@ -8,8 +8,13 @@ from celery import Celery
 
 app = Celery(broker=os.environ["QUEUE_URL"], backend=os.environ["QUEUE_URL"])
 app.conf.update(task_acks_late=True, result_backend_always_retry=True)
-# A message whose consumer lost its connection returns after this many seconds.
-app.conf.broker_transport_options = {"visibility_timeout": 5}
+app.conf.broker_transport_options = {
+    # A message whose consumer lost its connection returns after this many seconds.
+    "visibility_timeout": 5,
+    # A worker that loses its connection while it looks for such messages keeps the others from
+    # doing so for this many seconds. The default of 300 would outlast the test.
+    "unacked_mutex_expire": 5,
+}
 
 
 @app.task(name="work", bind=True)

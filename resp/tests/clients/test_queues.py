@@ -44,6 +44,7 @@ def test_rolling_restart_loses_no_job(queue, tmp_path):
 
     def wait_for_mesh():
         eventually(lambda: [agent.control.info()["weft_agents"] for agent in agents], [2, 2])
+        eventually(lambda: sum(agent.control.info()["weft_is_leader"] for agent in agents), 1)
 
     def done():
         return set(log.read_text().splitlines())
