@@ -75,7 +75,7 @@ impl Engine {
         self.mark_ready(id);
     }
 
-    /// Parks a client instead of starting its pop, if this agent is stopping. Returns whether it did.
+    /// Parks a client instead of starting its pop, if this agent is stopping. Returns `true` if so.
     ///
     /// A client that was not waiting already gets no timeout, because its connection closes soon.
     pub(super) fn withhold_pop(&mut self, id: ClientId) -> bool {
