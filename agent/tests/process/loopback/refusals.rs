@@ -161,7 +161,11 @@ cases! {
             fleet.agents.reverse();
         },
         (REDIS_SET, "another namespace"),
-        Fleet::stop_last;
+        |fleet| {
+            // Left alone, b would be degraded from its tenth second on, because its seed is silent.
+            fleet.stop_last();
+            fleet.start_redis("a", "--resp-database=1=other");
+        };
     not_ready: "unhealthy", "check seeds",
         |fleet| fleet.start("a", "--resp=127.0.0.1:0 --min-members=2"),
         (REDIS_SET, "LOADING"),
