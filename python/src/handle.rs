@@ -1,0 +1,89 @@
+//! Python's access to the one peer of its process.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pollster::block_on;
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+use weft::Mesh;
+
+use crate::peer::{Peer, Plan, lock};
+use crate::{MeshError, joining, process};
+
+/// The peer, as Python sees it.
+#[pyclass(frozen, name = "Peer", module = "weft_mesh._native")]
+pub(crate) struct Handle {
+    peer: Arc<Peer>,
+    /// What Python keeps for as long as the peer runs.
+    #[pyo3(get)]
+    state: Py<PyAny>,
+}
+
+/// Returns this process's peer, unless it has none or that has stopped.
+#[pyfunction]
+pub(crate) fn running_peer(py: Python<'_>) -> PyResult<Option<Bound<'_, Handle>>> {
+    process::catch_up(py)?;
+    Ok(latest(py).filter(|handle| handle.get().mesh().is_running()))
+}
+
+/// Returns the running peer, or starts one.
+///
+/// This keeps the GIL for the few milliseconds that it takes, so that a process has only one.
+#[pyfunction]
+pub(crate) fn start_peer(py: Python<'_>, plan: Plan, state: Py<PyAny>) -> PyResult<Py<Handle>> {
+    if let Some(handle) = latest(py) {
+        if handle.get().mesh().is_running() {
+            return Ok(handle.unbind());
+        }
+        handle.get().peer.leave();
+    }
+    let peer = Arc::new(Peer::start(plan)?);
+    if let Err(error) = joining::spawn(Arc::clone(&peer)) {
+        peer.leave();
+        return Err(MeshError::new_err(format!("cannot start a thread: {error}")));
+    }
+    let handle = Py::new(py, Handle { peer, state })?;
+    process::peer().set(Some(Box::leak(Box::new(handle.clone_ref(py).into_any()))));
+    Ok(handle)
+}
+
+fn latest(py: Python<'_>) -> Option<Bound<'_, Handle>> {
+    process::peer().get()?.bind(py).cast().ok().cloned()
+}
+
+#[pymethods]
+impl Handle {
+    /// Returns why values must not be stored yet, or `None` if they may.
+    #[getter]
+    fn problem(&self) -> Option<String> {
+        (!self.peer.is_ready()).then(|| lock(&self.peer.problem).clone())
+    }
+
+    /// Waits for the acknowledgements of one peer or all. Returns what is missing, if anything.
+    fn confirm(&self, py: Python<'_>, by_all: bool, seconds: f64) -> Option<String> {
+        py.detach(|| self.peer.confirm(by_all, Duration::from_secs_f64(seconds)).err())
+    }
+
+    /// Leaves the mesh, with the GIL. Returns `false` if other peers may have missed records.
+    fn leave(&self) -> bool {
+        self.peer.leave()
+    }
+
+    fn status<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        py.detach(|| block_on(self.mesh().refresh()));
+        let (status, fields) = (self.mesh().status(), PyDict::new(py));
+        fields.set_item("name", status.name)?;
+        fields.set_item("address", status.addr.to_string())?;
+        fields.set_item("members", self.peer.live_members())?;
+        fields.set_item("horizon_age", status.horizon.age.map(|age| age.as_secs_f64()))?;
+        fields.set_item("warnings", status.warnings)?;
+        Ok(fields)
+    }
+}
+
+impl Handle {
+    pub(crate) fn mesh(&self) -> &Mesh {
+        &self.peer.mesh
+    }
+}

@@ -1,0 +1,189 @@
+//! The thread `weft-python`, which decides when a process may cache, and keeps its seeds current.
+//!
+//! A process that cached before the others knew it would miss their invalidations for a while, and
+//! one that never reaches them would miss all.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
+
+use pollster::block_on;
+use weft::status::{Status, StreamState};
+
+use crate::peer::{Peer, lock};
+use crate::process::{Level, log};
+use crate::roster::Stage;
+use crate::seeds;
+
+/// The namespace of the record that a joining process has the others acknowledge.
+const GREETING_NAMESPACE: &str = "weft.python";
+/// The interval between checks is an eighth of the uptime, within these limits.
+const INTERVAL_MIN: Duration = Duration::from_millis(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How long one check waits for acknowledgements.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(20);
+/// How long to wait for gossip about a member whose stream is known. It may have crashed.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
+/// A process that takes longer than this to join logs why.
+const WARNING_DELAY: Duration = Duration::from_secs(3);
+/// How long the first process on a seed host looks for other hosts, as any first peer does.
+const SEED_TIMEOUT: Duration = Duration::from_secs(10);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
+/// Siblings to contact directly. They introduce the rest.
+const LOCAL_SEEDS_MAX: usize = 64;
+
+struct Joining {
+    peer: Arc<Peer>,
+    started_at: Instant,
+    /// The inode of each watched file at the start.
+    files: Vec<Option<u64>>,
+    remote_seeds: Vec<SocketAddr>,
+    resolved_at: Option<Instant>,
+    /// What the mesh was last given.
+    seeds: Vec<String>,
+    has_greeted: bool,
+    has_warned: bool,
+}
+
+/// Starts the thread, which ends within a second of the peer.
+pub(crate) fn spawn(peer: Arc<Peer>) -> io::Result<()> {
+    let joining = Joining {
+        started_at: Instant::now(),
+        files: inodes(&peer),
+        remote_seeds: Vec::new(),
+        resolved_at: None,
+        seeds: peer.plan.seeds.clone(),
+        has_greeted: false,
+        has_warned: false,
+        peer,
+    };
+    thread::Builder::new().name("weft-python".to_owned()).spawn(|| joining.run()).map(drop)
+}
+
+impl Joining {
+    fn run(mut self) {
+        while self.peer.mesh.is_running() {
+            if inodes(&self.peer) != self.files {
+                // Later processes would form a second mesh. The next call starts a new peer.
+                let message = "the runtime directory was removed or replaced; joining again";
+                log(Level::Warning, message.to_owned());
+                break;
+            }
+            self.update_seeds();
+            if !self.peer.is_ready() {
+                let outcome = self.check().and_then(|()| self.peer.become_ready());
+                self.report(outcome);
+            }
+            let interval = (self.started_at.elapsed() / 8).clamp(INTERVAL_MIN, INTERVAL_MAX);
+            thread::sleep(if self.peer.is_ready() { INTERVAL_MAX } else { interval });
+        }
+        self.peer.leave();
+    }
+
+    fn update_seeds(&mut self) {
+        let configured = &self.peer.plan.seeds;
+        if self.resolved_at.is_none_or(|at| at.elapsed() >= RESOLVE_INTERVAL) {
+            (self.remote_seeds, self.resolved_at) =
+                (seeds::expand(configured), Some(Instant::now()));
+        }
+        // Later siblings contact this process, and a seed that has exited would delay its leave.
+        let local = self.peer.with_roster(|roster| {
+            let siblings = if self.peer.is_ready() {
+                Vec::new()
+            } else {
+                roster.siblings(Stage::Listening)?
+            };
+            Ok(Vec::from_iter(siblings.iter().filter_map(|sibling| roster.address(sibling.slot))))
+        });
+        let addresses = local.iter().flatten().take(LOCAL_SEEDS_MAX).chain(&self.remote_seeds);
+        let seeds: Vec<String> =
+            addresses.map(ToString::to_string).chain(configured.clone()).collect();
+        if seeds != self.seeds && block_on(self.peer.mesh.set_seeds(&seeds)).is_ok() {
+            self.seeds = seeds;
+        }
+    }
+
+    /// Returns why the process must not cache yet.
+    fn check(&mut self) -> Result<(), String> {
+        let mesh = &self.peer.mesh;
+        block_on(mesh.refresh());
+        let status = mesh.status();
+        self.check_seeds(&status)?;
+        let is_unmet =
+            |it: &&weft::status::StreamStatus| !it.alive && it.state == StreamState::Open;
+        let mut unmet = status.streams.iter().filter(is_unmet);
+        if self.started_at.elapsed() < GOSSIP_TIMEOUT
+            && let Some(stream) = unmet.find(|it| self.peer.slot_of(&it.peer).is_none())
+            && !self.peer.plan.seeds.is_empty()
+        {
+            return Err(format!("no response from {}", stream.peer));
+        }
+        if status.members_alive > 1 && !self.has_greeted {
+            mesh.invalidate(GREETING_NAMESPACE, "")
+                .blocking()
+                .map_err(|error| error.to_string())?;
+            self.has_greeted = true;
+        }
+        let siblings = self.peer.with_roster(|roster| roster.siblings(Stage::Listening))?;
+        let members = self.peer.live_members();
+        let is_member = |slot| members.iter().any(|name| self.peer.slot_of(name) == Some(slot));
+        if let Some(sibling) = siblings.iter().find(|it| !(self.has_greeted && is_member(it.slot)))
+        {
+            return Err(format!(
+                "no response from process {}, which may be stopped or have another key",
+                sibling.pid
+            ));
+        }
+        self.peer.confirm(true, CONFIRM_TIMEOUT)
+    }
+
+    /// Checks that the seeds have been reached, by this process or by a sibling.
+    fn check_seeds(&self, status: &Status) -> Result<(), String> {
+        let peer = &self.peer;
+        if peer.plan.seeds.is_empty()
+            || peer.live_members().iter().any(|name| peer.slot_of(name).is_none())
+            || !peer.with_roster(|roster| roster.siblings(Stage::Caching))?.is_empty()
+        {
+            return Ok(());
+        }
+        if let Some(reason) = &status.shut_out {
+            return Err(reason.clone());
+        }
+        // Only a local address can be bound.
+        let is_local = |seed: &SocketAddr| UdpSocket::bind((seed.ip(), 0)).is_ok();
+        let mut same_port =
+            self.remote_seeds.iter().filter(|seed| seed.port() == status.addr.port());
+        if same_port.any(is_local) && self.started_at.elapsed() >= SEED_TIMEOUT {
+            let message = "no other host has responded, so this seed host caches on its own; unless \
+                           it is the first, check the seeds, the key and the firewall";
+            log(Level::Warning, message.to_owned());
+            return Ok(());
+        }
+        Err(format!(
+            "no seed has responded ({}); check the addresses, the key, the cluster name and the \
+             firewall",
+            peer.plan.seeds.join(", ")
+        ))
+    }
+
+    fn report(&mut self, outcome: Result<(), String>) {
+        match outcome {
+            Ok(()) if self.has_warned => log(Level::Info, "joined the mesh; caching".to_owned()),
+            Ok(()) => {}
+            Err(problem) => {
+                if !self.has_warned && self.started_at.elapsed() >= WARNING_DELAY {
+                    self.has_warned = true;
+                    log(Level::Warning, format!("not caching until this process joins: {problem}"));
+                }
+                *lock(&self.peer.problem) = problem;
+            }
+        }
+    }
+}
+
+fn inodes(peer: &Peer) -> Vec<Option<u64>> {
+    let inode = |path| fs::metadata(path).ok().map(|metadata| metadata.ino());
+    peer.plan.watched_files.iter().map(inode).collect()
+}

@@ -1,0 +1,50 @@
+//! The native module of the Python package, `weft_mesh._native`.
+//!
+//! It has the hit path and the process's peer. Settings and loads are in Python, and
+//! `weft_mesh/_native.pyi` describes the interface between the two.
+//!
+//! No thread of Weft enters the interpreter. Removed values and log events wait in the queues of
+//! [`process`] until the application's next call.
+
+#![deny(unsafe_code)]
+
+mod cache;
+mod function;
+mod handle;
+mod joining;
+mod key;
+mod log;
+mod peer;
+mod process;
+mod raw;
+mod roster;
+mod seeds;
+
+use pyo3::prelude::*;
+
+pyo3::create_exception!(
+    weft_mesh,
+    MeshError,
+    pyo3::exceptions::PyRuntimeError,
+    "Other processes cannot be reached, or have not confirmed an invalidation."
+);
+
+// The GIL is what serialises the start and the end of a peer.
+#[pymodule(name = "_native", gil_used = true)]
+fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    raw::on_fork(process::forget_parent)?;
+    log::install();
+    key::import_types(module.py())?;
+    module.add("MeshError", module.py().get_type::<MeshError>())?;
+    module.add("__version__", env!("CARGO_PKG_VERSION"))?;
+    module.add_class::<cache::Store>()?;
+    module.add_class::<cache::Reservation>()?;
+    module.add_class::<function::Function>()?;
+    module.add_class::<key::Template>()?;
+    module.add_class::<handle::Handle>()?;
+    module.add_function(wrap_pyfunction!(key::key_text, module)?)?;
+    module.add_function(wrap_pyfunction!(handle::running_peer, module)?)?;
+    module.add_function(wrap_pyfunction!(handle::start_peer, module)?)?;
+    module.add_function(wrap_pyfunction!(roster::roster_addresses, module)?)?;
+    module.add_function(wrap_pyfunction!(seeds::check_seed, module)?)
+}

@@ -1,0 +1,190 @@
+//! A process's peer: its start, its waits for other peers, and its end.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use pollster::block_on;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use weft::invalidation::AckError;
+use weft::mesh::{BindError, HorizonPolicy};
+use weft::{Key, Mesh, StartError};
+
+use crate::roster::{Roster, Sibling, Stage};
+use crate::{MeshError, seeds};
+
+/// Every worker has a repair log. This holds several hundred thousand invalidations.
+const LOG_BYTES: usize = 4 * 1024 * 1024;
+
+/// How to start a peer. See `Plan` in `weft_mesh/_rendezvous.py`.
+#[derive(FromPyObject)]
+pub(crate) struct Plan {
+    cluster: String,
+    name_prefix: String,
+    keys: Vec<String>,
+    pub(crate) seeds: Vec<String>,
+    ip: IpAddr,
+    pub(crate) first_port: Option<u16>,
+    advertise: Option<IpAddr>,
+    is_strict: bool,
+    roster: PathBuf,
+    pub(crate) watched_files: Vec<PathBuf>,
+}
+
+pub(crate) struct Peer {
+    pub(crate) mesh: Mesh,
+    pub(crate) plan: Plan,
+    /// `None` once the peer has left.
+    roster: Mutex<Option<Roster>>,
+    is_ready: AtomicBool,
+    /// Why the peer is not ready.
+    pub(crate) problem: Mutex<String>,
+}
+
+impl Peer {
+    pub(crate) fn start(plan: Plan) -> PyResult<Self> {
+        let unusable =
+            |error| MeshError::new_err(format!("cannot use {}: {error}", plan.roster.display()));
+        let roster = Roster::enter(&plan.roster).map_err(unusable)?;
+        let (mesh, port) = plan.start_mesh(&roster)?;
+        let ip = match plan.ip {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        roster.listen_at(SocketAddr::new(ip, port)).map_err(unusable)?;
+        let is_only_process = roster.siblings(Stage::Listening).map_err(unusable)?.is_empty();
+        let peer = Self {
+            mesh,
+            roster: Mutex::new(Some(roster)),
+            is_ready: AtomicBool::new(false),
+            problem: Mutex::new("this process is still joining".to_owned()),
+            plan,
+        };
+        if is_only_process && peer.plan.seeds.is_empty() {
+            peer.become_ready().map_err(MeshError::new_err)?;
+        }
+        Ok(peer)
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.is_ready.load(SeqCst)
+    }
+
+    /// Lets the process store values, once its siblings can see that it may have some.
+    pub(crate) fn become_ready(&self) -> Result<(), String> {
+        self.with_roster(|roster| roster.reach(Stage::Caching))?;
+        self.is_ready.store(true, SeqCst);
+        Ok(())
+    }
+
+    pub(crate) fn with_roster<R>(
+        &self,
+        read: impl FnOnce(&Roster) -> std::io::Result<R>,
+    ) -> Result<R, String> {
+        let roster = lock(&self.roster);
+        read(roster.as_ref().ok_or("this process has left the mesh")?)
+            .map_err(|error| format!("cannot use {}: {error}", self.plan.roster.display()))
+    }
+
+    /// Returns the names of the live members, including this one.
+    pub(crate) fn live_members(&self) -> Vec<String> {
+        let members = self.mesh.members().into_iter();
+        members.filter(|member| member.state.is_live()).map(|member| member.name).collect()
+    }
+
+    /// Returns the slot of a member, if it is in this host's roster.
+    pub(crate) fn slot_of(&self, name: &str) -> Option<u32> {
+        name.strip_prefix(&self.plan.name_prefix)?.split('~').next()?.parse().ok()
+    }
+
+    /// Waits until one other peer has every record of this one, or until all have.
+    ///
+    /// For this host, the roster overrides the failure detector: a process that has exited is not
+    /// awaited, and one that may have values is, even if it is unknown or was declared down.
+    pub(crate) fn confirm(&self, by_all: bool, timeout: Duration) -> Result<(), String> {
+        // A process that starts to cache after this point loads only current values.
+        let before = self.with_roster(|roster| roster.siblings(Stage::Caching))?;
+        let wait = if by_all { self.mesh.acked_by_all() } else { self.mesh.acked(1) };
+        let (acks, missing) = match block_on(wait.timeout(timeout).into_future()) {
+            Ok(_) if !by_all => return Ok(()),
+            Ok(acks) => (acks.by, Vec::new()),
+            Err(AckError::TooFewPeers { .. }) => (Vec::new(), Vec::new()),
+            Err(AckError::Unconfirmed { acks, missing }) => (acks.by, missing),
+            Err(error) => return Err(error.to_string()),
+        };
+        let after = self.with_roster(|roster| roster.siblings(Stage::Caching))?;
+        let is_awaited = |sibling: &&Sibling| {
+            after.iter().any(|it| (it.slot, it.pid) == (sibling.slot, sibling.pid))
+                && !acks.iter().any(|ack| self.slot_of(&ack.peer) == Some(sibling.slot))
+        };
+        let local = before.iter().filter(is_awaited).map(|it| format!("process {}", it.pid));
+        let remote = missing.into_iter().filter(|it| self.slot_of(&it.peer).is_none());
+        let silent: Vec<String> = local.chain(remote.map(|it| it.peer)).collect();
+        if silent.is_empty() {
+            return Ok(());
+        }
+        Err(format!("no response from {}", silent.join(", ")))
+    }
+
+    /// Leaves the mesh and frees the slot. Returns `false` if other peers may have missed records.
+    pub(crate) fn leave(&self) -> bool {
+        // The lock makes a second caller wait until the slot is free.
+        let mut roster = lock(&self.roster);
+        let Some(slot) = roster.as_ref() else { return true };
+        slot.withdraw();
+        let report = block_on(self.mesh.leave());
+        *roster = None;
+        !report.undelivered
+    }
+}
+
+impl Plan {
+    /// Starts a peer on a free port, preferably that of the slot's last process. With the same name
+    /// and address, it replaces a killed one at once.
+    fn start_mesh(&self, roster: &Roster) -> PyResult<(Mesh, u16)> {
+        let policy = if self.is_strict { HorizonPolicy::Strict } else { HorizonPolicy::Available };
+        let mut builder = Mesh::builder(&self.cluster)
+            .name(format!("{}{}", self.name_prefix, roster.slot))
+            .seeds(&self.seeds)
+            .horizon_policy(policy)
+            .log_bytes(LOG_BYTES);
+        for key in &self.keys {
+            let key = key.parse::<Key>();
+            builder = builder.key(key.map_err(|error| PyValueError::new_err(error.to_string()))?);
+        }
+        if let Some(ip) = self.advertise {
+            builder = builder.advertise(SocketAddr::new(ip, 0));
+        }
+        let ports =
+            self.first_port.map_or(0..=0, |first| first..=first.saturating_add(seeds::PORTS - 1));
+        let last = roster.address(roster.slot).map(|address| address.port());
+        let last = last.filter(|port| self.first_port.is_none() || ports.contains(port));
+        for port in last.into_iter().chain(ports.clone()) {
+            match block_on(builder.clone().bind(SocketAddr::new(self.ip, port)).start()) {
+                Ok(mesh) => {
+                    block_on(mesh.refresh());
+                    let port = mesh.status().addr.port();
+                    return Ok((mesh, port));
+                }
+                Err(StartError::Bind(BindError::InUse { .. })) => {}
+                Err(error) => return Err(MeshError::new_err(error.to_string())),
+            }
+        }
+        Err(MeshError::new_err(format!(
+            "UDP ports {} to {} of {} are all in use; run fewer processes, or set WEFT_BIND to the \
+             start of another range",
+            ports.start(),
+            ports.end(),
+            self.ip
+        )))
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,81 @@
+//! All unsafe code of the module: a replaceable static reference, a fork handler and record locks.
+
+#![expect(unsafe_code, reason = "see the module documentation")]
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::ptr;
+use std::sync::atomic::AtomicPtr;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
+
+/// An optional `&'static T` that can be replaced. It has no lock that a fork could inherit.
+pub(crate) struct StaticRef<T: Sync + 'static>(AtomicPtr<T>);
+
+// Release and Acquire: a thread that sees the pointer also sees the value.
+impl<T: Sync> StaticRef<T> {
+    pub(crate) const fn new() -> Self {
+        Self(AtomicPtr::new(ptr::null_mut()))
+    }
+
+    #[inline]
+    pub(crate) fn get(&self) -> Option<&'static T> {
+        // SAFETY: the pointer is null, or was made from a `&'static T`.
+        unsafe { self.0.load(Acquire).as_ref() }
+    }
+
+    pub(crate) fn set(&self, value: Option<&'static T>) {
+        self.0.store(value.map_or(ptr::null(), ptr::from_ref).cast_mut(), Release);
+    }
+
+    /// Sets the reference unless another thread has, and returns the one in effect.
+    pub(crate) fn get_or_set(&self, value: &'static T) -> &'static T {
+        let new = ptr::from_ref(value).cast_mut();
+        let _ = self.0.compare_exchange(ptr::null_mut(), new, AcqRel, Acquire);
+        self.get().unwrap_or(value)
+    }
+}
+
+/// Runs `in_child` in every forked child, even if the fork bypasses Python's own hooks.
+pub(crate) fn on_fork(in_child: extern "C" fn()) -> io::Result<()> {
+    // SAFETY: the interpreter never unloads an extension module, so the handler stays valid.
+    match unsafe { libc::pthread_atfork(None, None, Some(in_child)) } {
+        0 => Ok(()),
+        code => Err(io::Error::from_raw_os_error(code)),
+    }
+}
+
+/// Takes a POSIX record lock on one byte. Returns `false` if another process has it.
+pub(crate) fn try_lock(file: &File, byte: u32) -> io::Result<bool> {
+    match record_lock(file, libc::F_SETLK, true, byte) {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EACCES | libc::EAGAIN)) => {
+            Ok(false)
+        }
+        result => result.map(|_| true),
+    }
+}
+
+pub(crate) fn unlock(file: &File, byte: u32) -> io::Result<()> {
+    record_lock(file, libc::F_SETLK, false, byte).map(drop)
+}
+
+/// Returns the ID of the other process that has locked a byte, if any.
+pub(crate) fn lock_holder(file: &File, byte: u32) -> io::Result<Option<i32>> {
+    let lock = record_lock(file, libc::F_GETLK, true, byte)?;
+    Ok((lock.l_type != lock_type(false)).then_some(lock.l_pid))
+}
+
+fn record_lock(file: &File, command: i32, is_locked: bool, byte: u32) -> io::Result<libc::flock> {
+    // SAFETY: `flock` consists of integers. Zero also selects offsets from the file's start.
+    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
+    (lock.l_type, lock.l_start, lock.l_len) = (lock_type(is_locked), byte.into(), 1);
+    // SAFETY: the descriptor is open, and both commands take a pointer to a `flock`.
+    match unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) } {
+        -1 => Err(io::Error::last_os_error()),
+        _ => Ok(lock),
+    }
+}
+
+const fn lock_type(is_locked: bool) -> libc::c_short {
+    (if is_locked { libc::F_WRLCK } else { libc::F_UNLCK }) as _
+}

@@ -1,0 +1,33 @@
+"""Gives each test a mesh of its own, which the processes that it starts inherit."""
+
+import itertools
+import os
+
+import pytest
+
+import weft_mesh as weft
+
+_numbers = itertools.count()
+
+
+@pytest.fixture(autouse=True)
+def _private_mesh(monkeypatch, tmp_path_factory):
+    for name in [name for name in os.environ if name.startswith("WEFT_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("WEFT_RUNTIME_DIR", str(tmp_path_factory.mktemp("run")))
+    monkeypatch.setenv("WEFT_CLUSTER", "test")
+    yield
+    weft.close()
+    monkeypatch.undo()
+    weft.configure()
+
+
+@pytest.fixture
+def new_cache():
+    """Creates caches with unused names, since a cache lasts as long as the process."""
+    return lambda **options: weft.Cache(f"cache-{next(_numbers)}", **options)
+
+
+@pytest.fixture
+def cache(new_cache):
+    return new_cache()
