@@ -1,0 +1,63 @@
+"""Runs examples/python-decorator with the gunicorn command of its README."""
+
+import contextlib
+import json
+import re
+import sqlite3
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from apps.servers import CLIENTS, GUNICORN_FLAGS, HOST, fetch, supervised, wait_for_port
+from support import ROOT, eventually, reserve_ports
+
+README = ROOT / "examples/python-decorator/README.md"
+
+
+@pytest.fixture
+def port(tmp_path, monkeypatch):
+    # The example has no settings, so its workers must find each other by their project.
+    monkeypatch.delenv("WEFT_CLUSTER")
+    monkeypatch.setenv("PRICES_DB", str(tmp_path / "prices.db"))
+    port = reserve_ports()
+    (arguments,) = re.findall(r"^\.venv/bin/gunicorn (.+)", README.read_text(), re.MULTILINE)
+    arguments = arguments.replace(f"{HOST}:8000", f"{HOST}:{port}").split()
+    command = [sys.executable, "-m", "gunicorn", *GUNICORN_FLAGS, *arguments]
+    with supervised(tmp_path / "server.log", command, cwd=ROOT) as process:
+        wait_for_port(process, port)
+        yield port
+
+
+def read_prices(port):
+    """Sends concurrent requests, so that they reach several workers."""
+    with ThreadPoolExecutor(CLIENTS) as clients:
+        responses = clients.map(lambda _: fetch(port, "GET", "/prices/tea"), range(4 * CLIENTS))
+        return [json.loads(body) for _, body in responses]
+
+
+def test_example_write_reaches_workers_that_have_cached(port, tmp_path):
+    assert fetch(port, "PUT", "/prices/tea", b"350")[0] == 200
+    caching, updated = set(), set()
+
+    def have_two_cached():
+        caching.update(reply["worker"] for reply in read_prices(port) if reply["hits"])
+        return len(caching) >= 2
+
+    def have_two_updated():
+        replies = read_prices(port)
+        assert {reply["cents"] for reply in replies} == {400}
+        updated.update(reply["worker"] for reply in replies)
+        return len(caching & updated) >= 2
+
+    eventually(have_two_cached)
+    assert fetch(port, "PUT", "/prices/tea", b"400")[0] == 200
+    eventually(have_two_updated)
+    with contextlib.closing(sqlite3.connect(tmp_path / "prices.db")) as db:
+        assert db.execute("SELECT * FROM prices").fetchall() == [("tea", 400)]
+
+
+def test_example_rejects_bad_requests(port):
+    assert fetch(port, "GET", "/")[0] == 404
+    assert fetch(port, "PUT", "/prices/tea", b"free")[0] == 400
+    assert fetch(port, "GET", "/prices/tea")[0] == 404
