@@ -1,0 +1,304 @@
+"""The cache backend: local copies of a shared store's values, and their invalidation.
+
+A caller's *key* becomes a *name* through this alias's `KEY_PREFIX` and `KEY_FUNCTION`, if it has
+any. The store turns the name into its final key, the *slot*, which also identifies the local copy.
+Two calls thus share a copy exactly if they share an entry in the store.
+"""
+
+import contextlib
+import pickle
+from collections.abc import Collection, Iterable, Iterator
+from datetime import timedelta
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
+from django.core.cache.backends.db import BaseDatabaseCache
+from django.db import connections, router
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from .._loads import MISSING, encode
+from .._native import Reservation, Store
+from .._table import ANY_OWNER, KEY_BYTES_MAX, Invalidation, Table
+from . import _config
+from ._commit import invalidate_at_end, is_in_transaction
+from ._shared import Shared, seconds_until
+
+# These are stored as they are. Any other value is stored as its pickle, which is the only `bytes`.
+_IMMUTABLE = frozenset({type(None), bool, int, float, str})
+# Keeps the lifetime of a copy without a deadline or TTL within the range of the clock.
+_LIFETIME_MAX = timedelta(days=365)
+
+# The slots that open transactions in this process have written, or None for all of a table. No
+# thread copies them, because the writer would then hit the old value instead of reading its own.
+_uncommitted: dict[object, tuple[Table, Collection[str] | None]] = {}
+
+
+class NearCache(BaseCache):
+    """A cache backend that serves repeated reads of a shared store from process memory.
+
+    `LOCATION` is the store's alias in `CACHES`. Writes go to the store, and then invalidate the
+    copies in every process. `TIMEOUT` and `VERSION` default to the store's. The `OPTIONS` are:
+
+    - `CAPACITY`: the maximum number of copies in each process. 10,000 by default.
+    - `TTL`: the seconds for which a copy is served at most, or None. 60 by default. It bounds the
+      effect of changes that publish no invalidation, such as direct writes to the store.
+    - `MAX_STALENESS`: see `Cache`. None by default.
+    - `NAMESPACE`: the name in the mesh. `django.<LOCATION>` by default.
+    """
+
+    def __init__(self, location: str, params: dict[str, Any]) -> None:
+        self._store = store = _config.store_of(location, NearCache)
+        self._table = _config.table_of(location, params.get("OPTIONS", {}))
+        super().__init__({"TIMEOUT": store.default_timeout, "VERSION": store.version} | params)
+        self._shared = Shared(store)
+        self._lookup = self._table.store.get
+        self._renames = bool(
+            self.key_prefix
+            or params.get("KEY_FUNCTION")
+            or type(self).make_key is not BaseCache.make_key
+        )
+
+    def validate_key(self, key: str) -> None:
+        # The store's check would be most of the cost of a hit. It also runs in every miss.
+        if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
+            self._store.validate_key(key)
+
+    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        value = self._copy(key, version)
+        return self._fetch([key], version).get(key, default) if value is MISSING else value
+
+    async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        if (value := self._copy(key, version)) is not MISSING:
+            return value
+        return (await sync_to_async(self._fetch)([key], version)).get(key, default)
+
+    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        values = {key: self._copy(key, version) for key in keys}
+        if missed := [key for key, value in values.items() if value is MISSING]:
+            values |= self._fetch(missed, version)
+        return {key: value for key, value in values.items() if value is not MISSING}
+
+    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        values = {key: self._copy(key, version) for key in keys}
+        if missed := [key for key, value in values.items() if value is MISSING]:
+            values |= await sync_to_async(self._fetch)(missed, version)
+        return {key: value for key, value in values.items() if value is not MISSING}
+
+    def has_key(self, key: Any, version: int | None = None) -> bool:
+        name, version, slot = self._locate(key, version)
+        is_copied = self._lookup(slot, ANY_OWNER, MISSING) is not MISSING
+        return is_copied or self._store.has_key(name, version=version)
+
+    async def ahas_key(self, key: Any, version: int | None = None) -> bool:
+        name, version, slot = self._locate(key, version)
+        is_copied = self._lookup(slot, ANY_OWNER, MISSING) is not MISSING
+        return is_copied or await sync_to_async(self._store.has_key)(name, version=version)
+
+    def set(
+        self,
+        key: Any,
+        value: Any,
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> None:
+        name, version, slot = self._locate(key, version)
+        with self._changing([slot]):
+            self._shared.set(name, value, self._timeout(timeout), version)
+
+    def add(
+        self,
+        key: Any,
+        value: Any,
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> bool:
+        name, version, slot = self._locate(key, version)
+        with self._changing([slot]) as invalidations:
+            if not (is_added := self._shared.add(name, value, self._timeout(timeout), version)):
+                invalidations.clear()
+        return is_added
+
+    def touch(
+        self, key: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> bool:
+        name, version, slot = self._locate(key, version)
+        with self._changing([slot]):
+            return self._shared.touch(name, self._timeout(timeout), version)
+
+    def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        name, version, slot = self._locate(key, version)
+        with self._changing([slot]):
+            if type(self._store).incr is not BaseCache.incr:
+                return self._store.incr(name, delta, version=version)
+            # The generic `incr` is a read and a write, and the write replaces the deadline.
+            value: int = self._read_existing(key, version) + delta
+            self._shared.set(name, value, self.default_timeout, version)
+            return value
+
+    async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        return await sync_to_async(self.incr)(key, delta, version)
+
+    def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        version = self.version if version is None else version
+        self.set(key, self._read_existing(key, version), version=version + delta)
+        self.delete(key, version)
+        return version + delta
+
+    async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        return await sync_to_async(self.incr_version)(key, delta, version)
+
+    def delete(self, key: Any, version: int | None = None) -> bool:
+        name, version, slot = self._locate(key, version)
+        with self._changing([slot]):
+            return self._shared.delete(name, version)
+
+    def set_many(
+        self,
+        data: dict[Any, Any],
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> list[Any]:
+        if not data:
+            return []
+        names, version, slots = self._locate_many(data, version)
+        values = {name: data[key] for key, name in names.items()}
+        with self._changing(slots.values()):
+            failed = self._shared.set_many(values, self._timeout(timeout), version)
+        return [key for key, name in names.items() if name in failed]
+
+    async def aset_many(
+        self,
+        data: dict[Any, Any],
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> list[Any]:
+        return await sync_to_async(self.set_many)(data, timeout, version)
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        names, version, slots = self._locate_many(keys, version)
+        if names:
+            with self._changing(slots.values()):
+                self._shared.delete_many(names.values(), version)
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        await sync_to_async(self.delete_many)(keys, version)
+
+    def clear(self) -> None:
+        with self._changing(None):
+            return self._store.clear()
+
+    def close(self, **kwargs: Any) -> None:
+        self._store.close(**kwargs)
+
+    async def aclose(self, **kwargs: Any) -> None:
+        await sync_to_async(self.close)(**kwargs)
+
+    def _locate(self, key: Any, version: int | None) -> tuple[Any, int, str]:
+        """Returns the name, the version and the slot of a key."""
+        if version is None:
+            version = self.version
+        name = self.make_key(key, version) if self._renames else key
+        slot = self._store.make_key(name, version)
+        self.validate_key(slot)
+        return name, version, slot
+
+    def _locate_many(
+        self, keys: Iterable[Any], version: int | None
+    ) -> tuple[dict[Any, Any], int, dict[Any, str]]:
+        version = self.version if version is None else version
+        names, slots = {}, {}
+        for key in keys:
+            names[key], _, slots[key] = self._locate(key, version)
+        return names, version, slots
+
+    def _timeout(self, timeout: float | None) -> float | None:
+        return self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
+
+    def _copy(self, key: Any, version: int | None) -> Any:
+        """Returns the value of the local copy, or MISSING."""
+        stored = self._lookup(self._locate(key, version)[2], ANY_OWNER, MISSING)
+        return pickle.loads(stored) if type(stored) is bytes else stored
+
+    def _read_existing(self, key: Any, version: int) -> Any:
+        """Reads for a write, which must not be based on a copy whose invalidation is in flight."""
+        value = self._store.get(self._locate(key, version)[0], MISSING, version=version)
+        if value is MISSING:
+            raise ValueError(f"Key '{key}' not found")
+        return value
+
+    def _fetch(self, keys: list[Any], version: int | None) -> dict[Any, Any]:
+        """Reads from the store, and keeps the copies that no invalidation has overtaken."""
+        names, version, slots = self._locate_many(keys, version)
+        reservations = {}
+        # A transaction may read an old snapshot, or writes that will be rolled back.
+        if self._table.open() is not None and not self._transaction(for_write=False):
+            reservations = {
+                key: self._table.store.reserve(slot, ANY_OWNER, [])
+                for key, slot in slots.items()
+                if _fits(slot)
+            }
+        found = self._shared.get_many(names.values(), version)
+        for key, reservation in reservations.items():
+            if names[key] in found and not self._is_uncommitted(slots[key]):
+                self._fill(reservation, slots[key], *found[names[key]])
+        return {key: found[name][0] for key, name in names.items() if name in found}
+
+    def _fill(self, reservation: Reservation, slot: str, value: Any, deadline: float) -> None:
+        if seconds_until(deadline) <= 0:
+            return
+        try:
+            stored = encode(slot, value, copies=type(value) not in _IMMUTABLE)
+        except TypeError:
+            # The store's serializer may support values that pickle does not.
+            return
+        limit = self._table.options.ttl or _LIFETIME_MAX
+        # Read again, because pickling a large value takes time.
+        if (seconds := min(seconds_until(deadline), limit.total_seconds())) > 0:
+            reservation.fill(stored, timedelta(seconds=seconds))
+
+    def _is_uncommitted(self, slot: str) -> bool:
+        return any(
+            table is self._table and (slots is None or slot in slots)
+            for table, slots in _uncommitted.copy().values()
+        )
+
+    def _transaction(self, *, for_write: bool) -> BaseDatabaseWrapper | None:
+        """Returns the store's connection, if the store is a table and a transaction is open."""
+        if not isinstance(self._store, BaseDatabaseCache):
+            return None
+        route = router.db_for_write if for_write else router.db_for_read
+        connection = connections[route(self._store.cache_model_class)]
+        return connection if is_in_transaction(connection) else None
+
+    @contextlib.contextmanager
+    def _changing(self, slots: Iterable[str] | None) -> Iterator[list[Invalidation]]:
+        """Invalidates the slots, or all, after a write. Even one that raises may take effect.
+
+        A block that is known to have changed nothing can empty the yielded list.
+        """
+        changed = None if slots is None else frozenset(filter(_fits, slots))
+
+        def invalidation(store: Store) -> None:
+            if changed is None:
+                store.invalidate_all()
+            elif changed:
+                store.invalidate_keys(list(changed))
+
+        if connection := self._transaction(for_write=True):
+            token = object()
+            invalidate_at_end(
+                connection, self._table, invalidation, lambda: _uncommitted.pop(token)
+            )
+            _uncommitted[token] = (self._table, changed)
+        invalidations: list[Invalidation] = [invalidation]
+        try:
+            yield invalidations
+        finally:
+            for pending in invalidations:
+                self._table.invalidate(pending)
+
+
+def _fits(slot: str) -> bool:
+    """Returns whether an invalidation can name the slot. Other values are never copied."""
+    return len(slot.encode()) <= KEY_BYTES_MAX
