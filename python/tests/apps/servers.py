@@ -92,10 +92,10 @@ def gunicorn(directory, flags="", module="service"):
 
 
 @contextlib.contextmanager
-def uvicorn(directory, flags=""):
+def uvicorn(directory, flags="", health_timeout_s=TIMEOUT_S):
     port = reserve_ports()
     command = ["uvicorn", f"--host={HOST}", f"--port={port}", "--lifespan=off", "--no-access-log"]
-    command += [f"--timeout-worker-healthcheck={TIMEOUT_S}", *flags.split(), "service:asgi"]
+    command += [f"--timeout-worker-healthcheck={health_timeout_s}", *flags.split(), "service:asgi"]
     with _http_server(directory, command, port) as server:
         server.is_async = True
         yield server
