@@ -90,6 +90,10 @@ BENCHMARKS = {
         ("traces",),
         plots=("hit_ratio_1", "hit_ratio_10"),
     ),
+    "python": Benchmark("scripts/bench-python.sh", (REDIS, "cargo"), completion_text="packages"),
+    "python-recycle": Benchmark(
+        "scripts/bench-python.sh recycle", ("cargo", "root"), completion_text="Recycles"
+    ),
     "browser": Benchmark(
         "scripts/test-browser.sh bench 2>&1", ("npm", "chromium", "firefox-esr"), RELEASE_AGENT
     ),

@@ -252,9 +252,15 @@ def verbatim(start: str, output: str) -> str:
     return f"```text\n{output[output.index(start) :].rstrip()}\n```"
 
 
+def printed_markdown(output: str) -> str:
+    """Returns the output from its first table."""
+    return output[output.index("| ") :].rstrip()
+
+
 RENDERERS: dict[str, Callable[[str], str]] = {
     **dict.fromkeys(["invalidation", "hosts", "options", "regions"], cluster),
     **dict.fromkeys(["replicated", "reads", "failover", "dashboard"], summary),
+    **dict.fromkeys(["python", "python-recycle"], printed_markdown),
     "cache": cache,
     "hit-ratio": hit_ratio,
     "phases": phases,
