@@ -5,6 +5,7 @@
 #   2. `weft demo` passes when installed from the unpacked packages.
 #   3. `weft demo` passes when installed from the repository's git URL.
 #   4. The tutorial's project builds, created with the tutorial's own commands.
+#   5. The Python package works when installed from the git URL.
 #
 # It checks the last commit. Builds are unoptimised, and still take about 15 minutes on two cores.
 set -euo pipefail
@@ -43,5 +44,11 @@ cd weft
 bash -euc "$(sed -n '/^weft_checkout=/,/^cargo add tokio/p' docs/getting-started.md)"
 cp examples/tutorial.rs ../weft-tutorial/src/main.rs
 cargo build --manifest-path ../weft-tutorial/Cargo.toml
+
+echo "== install the Python package from git"
+cd "$scratch"
+python3 -m venv venv
+MATURIN_PEP517_ARGS='--profile dev' venv/bin/pip install "git+file://$scratch/weft#subdirectory=python"
+WEFT_RUNTIME_DIR=$scratch venv/bin/python -c 'import weft_mesh; assert weft_mesh.ready()'
 
 echo "all installation checks passed"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds optimised binaries and packages them in target/artifacts, which it empties first.
+# Builds optimised packages and Python wheels in target/artifacts, which it empties first.
 #
 #   scripts/release.sh             x86-64 and arm64, for this operating system
 #   scripts/release.sh TARGET...   only these Rust targets
@@ -29,13 +29,7 @@ fi
 command=build
 suffix=
 if [ "$os" = linux ]; then
-  # Zig compiles the C dependencies for either architecture, and links against an old glibc.
-  need python3 python3-venv
-  zigbuild=$PWD/target/tools/zigbuild
-  [ -x "$zigbuild/bin/pip" ] || python3 -m venv "$zigbuild"
-  export PATH="$zigbuild/bin:$PATH"
-  python3 -m pip install --quiet --disable-pip-version-check --only-binary :all: \
-    cargo-zigbuild==0.24.1 ziglang==0.15.2
+  use_build_tools cargo-zigbuild==0.24.1 "$zig"
   command=zigbuild
   suffix=.$glibc_floor
 fi
@@ -44,6 +38,8 @@ rm -rf target/artifacts
 for target in "$@"; do
   cargo "$command" --locked --profile dist --package weft-agent --bin weft \
     --target "$target$suffix" --target-dir target/cross
+  scripts/wheel.sh "$target" target/artifacts
+  # This comes last, because it lists the checksums.
   scripts/package.sh "$target" "target/cross/$target/dist/weft" target/artifacts
 done
 cat target/artifacts/SHA256SUMS

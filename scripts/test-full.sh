@@ -72,6 +72,7 @@ portable_agent() {
 # These have target directories of their own, so they wait for no other build.
 separate_builds() {
   step "build the last release" scripts/compat.sh build fc357ba
+  step "build the Python wheel" scripts/test-python.sh install
   step "macOS" scripts/check-macos.sh
 }
 
@@ -106,6 +107,7 @@ step "examples" run_examples
 step "demo" timeout 300 target/debug/weft demo
 step "archive, .deb and image" scripts/check-release.sh --binary target/debug/weft
 finish separate_builds
+step "Python package" scripts/test-python.sh lint test
 step "mixed versions" scripts/compat.sh fc357ba
 step "portable agent" portable_agent
 finish simulator_and_lints

@@ -93,6 +93,7 @@ cat << TEXT
 
 Not run here; scripts/test-full.sh runs these:
   - stores, brokers, sinks, Redis clients and Prometheus rules against real servers
+  - the Python package, under gunicorn, uvicorn and Celery
   - the dashboard in Chromium, and the browser store in Chromium and Firefox
   - agents in network namespaces, and tests that need a process or the machine to themselves
   - the long simulator runs, the search for injected bugs, and the cache's thread interleavings

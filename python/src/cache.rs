@@ -127,7 +127,7 @@ impl Store {
 }
 
 impl Store {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn lookup<'py>(
         &self,
         py: Python<'py>,

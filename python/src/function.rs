@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 
 use crate::cache::Store;
-use crate::key::{Call, Template, Text};
+use crate::key::{Call, Template};
 
 #[pyclass(frozen, subclass, module = "weft_mesh._native")]
 pub(crate) struct Function {
@@ -88,15 +88,15 @@ impl Method {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn call<'py>(function: &Bound<'py, Function>, call: Call<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
     let Function { store, key: template, owner, is_async } = function.get();
-    let mut key = Text::new();
-    template.get().write(call, &mut key)?;
-    if !is_async && let Some(value) = store.get().lookup(function.py(), &key, *owner)? {
-        return Ok(value);
-    }
-    load(function, &key, call)
+    template.get().with_text(call, |key| {
+        if !is_async && let Some(value) = store.get().lookup(function.py(), key, *owner)? {
+            return Ok(value);
+        }
+        load(function, key, call)
+    })
 }
 
 #[cold]

@@ -13,7 +13,7 @@ const NONE: &str = "\\N";
 static TYPES: PyOnceLock<Types> = PyOnceLock::new();
 
 /// UTF-8 text. Most keys fit without an allocation.
-pub(crate) type Text = SmallVec<[u8; 128]>;
+type Text = SmallVec<[u8; 128]>;
 
 /// The arguments of one call.
 #[derive(Clone, Copy)]
@@ -65,27 +65,56 @@ impl Template {
         args: &Bound<'py, PyTuple>,
         kwargs: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyString>> {
-        let mut text = Text::new();
-        self.write(Call { receiver: None, args, kwargs }, &mut text)?;
-        PyString::from_bytes(args.py(), &text)
+        let call = Call { receiver: None, args, kwargs };
+        self.with_text(call, |text| PyString::from_bytes(args.py(), text))
     }
 }
 
 impl Template {
+    /// Calls `read` with the UTF-8 text for a call.
+    #[inline(always)]
+    pub(crate) fn with_text<R>(
+        &self,
+        call: Call<'_, '_>,
+        read: impl FnOnce(&[u8]) -> PyResult<R>,
+    ) -> PyResult<R> {
+        let (mut digits, mut out) = (itoa::Buffer::new(), Text::new());
+        let Some(field) = self.sole_field() else {
+            self.write(call, &mut out)?;
+            return read(&out);
+        };
+        // Most keys are one number or string, which needs no copy.
+        let value = field.value(call)?;
+        let text = match plain_text(&value, &mut digits) {
+            Some(text) if !text.starts_with('\\') => text.as_bytes(),
+            _ => self.write_value(field, &value, &mut out).map(|()| &*out)?,
+        };
+        read(text)
+    }
+
     #[inline]
-    pub(crate) fn write(&self, call: Call<'_, '_>, out: &mut Text) -> PyResult<()> {
+    fn sole_field(&self) -> Option<&Field> {
+        match &*self.fields {
+            [field] if self.prefix.is_empty() && field.suffix.is_empty() => Some(field),
+            _ => None,
+        }
+    }
+
+    fn write(&self, call: Call<'_, '_>, out: &mut Text) -> PyResult<()> {
         append(&self.prefix, out);
         for field in &self.fields {
-            let mut value = field.argument(call)?;
-            for attribute in &field.attributes {
-                value = value.getattr(attribute)?;
-            }
-            if value.is_none() {
-                append(NONE, out);
-            } else {
-                with_text(&field.label, &value, |text| self.escape(text, out))?;
-            }
+            self.write_value(field, &field.value(call)?, out)?;
             append(&field.suffix, out);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn write_value(&self, field: &Field, value: &Bound<'_, PyAny>, out: &mut Text) -> PyResult<()> {
+        match plain_text(value, &mut itoa::Buffer::new()) {
+            Some(text) => self.escape(text, out),
+            None if value.is_none() => append(NONE, out),
+            None => self.escape(&key_text(&field.label, value)?, out),
         }
         Ok(())
     }
@@ -110,15 +139,27 @@ impl Template {
 }
 
 impl Field {
-    #[inline]
-    fn argument<'py>(&self, call: Call<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
+    #[inline(always)]
+    fn value<'py>(&self, call: Call<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
         let position = match (self.position, call.receiver) {
-            (Some(0), Some(receiver)) => return Ok(receiver.clone()),
+            (Some(0), Some(receiver)) => return self.follow(receiver.clone()),
             (position, receiver) => position.map(|at| at - usize::from(receiver.is_some())),
         };
-        if let Some(position) = position.filter(|&position| position < call.args.len()) {
-            return call.args.get_item(position);
+        self.follow(match position.filter(|&position| position < call.args.len()) {
+            Some(position) => call.args.get_item(position)?,
+            None => self.keyword_or_default(call)?,
+        })
+    }
+
+    #[inline(always)]
+    fn follow<'py>(&self, mut value: Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        for attribute in &self.attributes {
+            value = value.getattr(attribute)?;
         }
+        Ok(value)
+    }
+
+    fn keyword_or_default<'py>(&self, call: Call<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
         let keyword = call.kwargs.map(|kwargs| kwargs.get_item(&self.parameter)).transpose()?;
         let default = || Some(self.default.first()?.bind(call.args.py()).clone());
         keyword.flatten().or_else(default).ok_or_else(|| {
@@ -136,12 +177,6 @@ pub(crate) fn import_types(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// Returns the text of a whole key or tag. A string is taken as it is.
-#[pyfunction]
-pub(crate) fn key_text(label: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
-    if value.is_none() { Ok(NONE.to_owned()) } else { with_text(label, value, str::to_owned) }
-}
-
 #[inline]
 fn append(text: &str, out: &mut Text) {
     if !text.is_empty() {
@@ -149,26 +184,29 @@ fn append(text: &str, out: &mut Text) {
     }
 }
 
-#[inline]
-fn with_text<R>(
-    label: &str,
-    value: &Bound<'_, PyAny>,
-    read: impl FnOnce(&str) -> R,
-) -> PyResult<R> {
-    if value.is_exact_instance_of::<PyInt>()
-        && let Ok(number) = value.extract::<i64>()
-    {
-        return Ok(read(itoa::Buffer::new().format(number)));
+/// Returns the text of the most common types without an allocation.
+#[inline(always)]
+fn plain_text<'a>(value: &'a Bound<'_, PyAny>, digits: &'a mut itoa::Buffer) -> Option<&'a str> {
+    if value.is_exact_instance_of::<PyInt>() {
+        return value.extract::<i64>().ok().map(|number| digits.format(number));
+    }
+    value.cast_exact::<PyString>().ok()?.to_str().ok()
+}
+
+/// Returns the text of a value, without escaping. `label` names it in errors.
+#[pyfunction]
+pub(crate) fn key_text(label: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
+    if let Some(text) = plain_text(value, &mut itoa::Buffer::new()) {
+        return Ok(text.to_owned());
+    }
+    if value.is_none() {
+        return Ok(NONE.to_owned());
     }
     if let Ok(text) = value.cast::<PyString>() {
-        return text.to_str().map(read).map_err(|error| {
+        return text.to_str().map(str::to_owned).map_err(|error| {
             PyValueError::new_err(format!("cannot use `{label}` in a key: {error}"))
         });
     }
-    other_text(label, value).map(|text| read(&text))
-}
-
-fn other_text(label: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     let py = value.py();
     let types = TYPES.get(py).expect("invariant: the module has been initialised");
     if let Ok(flag) = value.cast::<PyBool>() {

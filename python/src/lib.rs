@@ -45,6 +45,7 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(key::key_text, module)?)?;
     module.add_function(wrap_pyfunction!(handle::running_peer, module)?)?;
     module.add_function(wrap_pyfunction!(handle::start_peer, module)?)?;
+    module.add_function(wrap_pyfunction!(roster::digest, module)?)?;
     module.add_function(wrap_pyfunction!(roster::roster_addresses, module)?)?;
     module.add_function(wrap_pyfunction!(seeds::check_seed, module)?)
 }

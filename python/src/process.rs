@@ -1,7 +1,6 @@
 //! The state of one process. A forked child leaks its parent's and starts afresh, so it never waits
 //! for a lock or a queue that another thread was using.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
@@ -20,10 +19,7 @@ static PROCESS: StaticRef<Process> = StaticRef::new();
 static HAS_WORK: AtomicBool = AtomicBool::new(false);
 
 /// A cached Python object, which any thread may drop.
-#[derive(Clone)]
-pub(crate) struct Object(Arc<Released>);
-
-struct Released(Option<Py<PyAny>>);
+pub(crate) struct Object(Option<Py<PyAny>>);
 
 /// A level of Python's `logging`.
 #[derive(Clone, Copy)]
@@ -46,16 +42,24 @@ struct Process {
 
 impl Object {
     pub(crate) fn new(object: Py<PyAny>) -> Self {
-        Self(Arc::new(Released(Some(object))))
+        Self(Some(object))
     }
 
     #[inline]
     pub(crate) fn get<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
-        self.0.0.as_ref().map(|object| object.bind(py).clone())
+        self.0.as_ref().map(|object| object.bind(py).clone())
     }
 }
 
-impl Drop for Released {
+/// Cached values must be `Clone`, but a reference cannot be copied without the GIL. Lookups only
+/// borrow, so a clone can be a miss. An `Arc` would cost each hit another memory access.
+impl Clone for Object {
+    fn clone(&self) -> Self {
+        Self(None)
+    }
+}
+
+impl Drop for Object {
     fn drop(&mut self) {
         self.0.take().into_iter().for_each(|object| current().removed.push(object));
         // Release: pairs with the swap in `work`.

@@ -14,6 +14,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use pyo3::prelude::*;
+use sha2::{Digest as _, Sha256};
 
 use crate::raw;
 
@@ -100,6 +101,13 @@ pub(crate) fn roster_addresses(path: PathBuf) -> PyResult<Vec<String>> {
     let file = File::open(path)?;
     let addresses = (0..slots_in(&file)?).filter_map(|slot| read_address(&file, slot));
     Ok(addresses.map(|address| address.to_string()).collect())
+}
+
+/// Returns 16 hexadecimal digits of a SHA-256 hash. Python's `hashlib` would load OpenSSL.
+#[pyfunction]
+pub(crate) fn digest(bytes: &[u8]) -> String {
+    let start = Sha256::digest(bytes).into_iter().take(8);
+    format!("{:016x}", start.fold(0, |number: u64, byte| number << 8 | u64::from(byte)))
 }
 
 const fn byte_of(slot: u32, stage: Stage) -> u32 {

@@ -74,7 +74,7 @@ class Cache:
     def cached(self, function: Callable[P, R], /) -> Cached[P, R]: ...
     @overload
     def cached(
-        self, *, key: str | None = None, tags: Iterable[str] = ()
+        self, /, *, key: str | None = None, tags: Iterable[str] = ()
     ) -> Callable[[Callable[P, R]], Cached[P, R]]: ...
     def cached(
         self,
@@ -103,7 +103,7 @@ class Cache:
         """Returns the cached value, or `default`."""
         value = self._table.store.get(text := _native.key_text("key", key), ANY_OWNER, MISSING)
         if value is MISSING:
-            check_key(text)
+            self._table.open(check_key(text))
             return default
         return value
 
@@ -160,8 +160,8 @@ class Cache:
         await self._table.invalidate_async(_native.Store.invalidate_all)
 
     def stats(self) -> Stats:
-        """Returns this process's statistics, which are zero while it is not caching."""
-        return Stats() if self._table.open() is None else Stats(**self._table.store.stats())
+        """Returns this process's statistics."""
+        return Stats(**self._table.stats())
 
     def __repr__(self) -> str:
         return f"<weft_mesh.Cache {self.name!r}>"

@@ -6,7 +6,6 @@ have come between the start of the load and its own. If that read misses, any lo
 finds began after its call, so it can take that result. It thus waits for two loads at most.
 """
 
-import asyncio
 import contextlib
 import pickle
 import threading
@@ -90,6 +89,8 @@ class Flight:
 
     async def wait_async(self) -> None:
         """Like `wait`. The flight may belong to another thread or event loop."""
+        import asyncio  # See `_async`.
+
         loop, event = asyncio.get_running_loop(), asyncio.Event()
         timer = loop.call_later(WAIT_MAX_S, event.set)
         try:
@@ -173,7 +174,7 @@ class Miss:
         return value
 
     def _outcome(self, flight: Flight, is_newer: bool) -> Any:
-        """Returns what a caller gets from waiting for a flight, which may be newer than its call."""
+        """Returns what a caller gets from a flight, which may have begun after its call."""
         if not flight.is_done:
             flight.withdraw()
         elif flight.error is not None and (is_newer or not self.tags):

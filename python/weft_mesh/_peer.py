@@ -3,7 +3,6 @@
 Nothing here takes a lock, so destructors, signal handlers and forks cannot deadlock it.
 """
 
-import asyncio
 import atexit
 import logging
 import os
@@ -15,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from . import _native, _project, _rendezvous, _settings
+from ._async import to_thread
 from ._native import MeshError, Peer
 from ._settings import Duration
 
@@ -130,7 +130,7 @@ def ready(timeout: Duration = _TIMEOUT_DEFAULT_S) -> bool:
 
 async def ready_async(timeout: Duration = _TIMEOUT_DEFAULT_S) -> bool:
     """Like `ready`, without blocking the event loop."""
-    return await asyncio.to_thread(ready, timeout)
+    return await to_thread(ready, timeout)
 
 
 def flush(timeout: Duration = _TIMEOUT_DEFAULT_S) -> None:
@@ -149,7 +149,7 @@ def flush(timeout: Duration = _TIMEOUT_DEFAULT_S) -> None:
 
 async def flush_async(timeout: Duration = _TIMEOUT_DEFAULT_S) -> None:
     """Like `flush`, without blocking the event loop."""
-    await asyncio.to_thread(flush, timeout)
+    await to_thread(flush, timeout)
 
 
 def status() -> Status:
@@ -185,7 +185,7 @@ def is_exiting() -> bool:
 
 
 def start() -> Peer | str:
-    """Returns this process's peer, or why it cannot be started. Raises an error for bad settings."""
+    """Returns this process's peer, or why it cannot start. Raises an error for bad settings."""
     if peer := _native.running_peer():
         return peer
     pid, failed_at, cause = _app.failure

@@ -1,11 +1,9 @@
 """Prepares the private directory in which an application's processes on one host meet."""
 
 import contextlib
-import hashlib
 import ipaddress
 import os
 import re
-import socket
 import stat
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -64,8 +62,8 @@ def plan(settings: Settings, project: Path) -> Plan:
             "local directory"
         ) from None
     # Host names are not unique among containers and cloned machines.
-    token = hashlib.sha256(local_key.encode()).hexdigest()[:6]
-    host = re.sub(r"[^\w.-]", "", socket.gethostname(), flags=re.ASCII)[:40]
+    token = _native.digest(local_key.encode())[:6]
+    host = re.sub(r"[^\w.-]", "", os.uname().nodename, flags=re.ASCII)[:40]
     return Plan(
         cluster=settings.cluster or DEFAULT_CLUSTER,
         name_prefix=f"{host}-py-{token}-",
@@ -92,7 +90,7 @@ def directory_of(settings: Settings, project: Path) -> Path:
     # Containers can share a directory without sharing their loopback interface.
     with contextlib.suppress(OSError):
         parts.append(str(Path("/proc/self/ns/net").readlink()))
-    identity = hashlib.sha256(os.fsencode("\0".join(parts))).hexdigest()[:16]
+    identity = _native.digest(os.fsencode("\0".join(parts)))
     # Not TMPDIR or XDG_RUNTIME_DIR, which differ between a service, cron and a shell. Unlike /tmp,
     # /dev/shm is also shared between systemd units with PrivateTmp.
     base = settings.runtime_dir or Path("/dev/shm" if os.access("/dev/shm", os.W_OK) else "/tmp")

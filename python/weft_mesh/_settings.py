@@ -47,7 +47,7 @@ class Settings:
 
 
 def read(arguments: Mapping[str, object]) -> Settings:
-    """Returns the settings, or raises an error that names the bad one. Empty variables are unset."""
+    """Returns the settings, or raises an error that names a bad one. Empty variables are unset."""
     values: dict[str, Any] = {}
     for name, parse in _PARSERS.items():
         source, value = name, arguments.get(name)

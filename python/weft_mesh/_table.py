@@ -1,6 +1,5 @@
 """The entries of one named cache, in whichever peer this process currently has."""
 
-import asyncio
 import pickle
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -8,6 +7,7 @@ from datetime import timedelta
 from typing import Any
 
 from . import _native, _peer
+from ._async import to_thread
 from ._loads import MISSING, Flights, Miss, encode
 from ._native import MeshError, Peer
 
@@ -44,12 +44,15 @@ class Table:
         # The function that has each shape of key template.
         self.functions: dict[tuple[str, ...], tuple[str, str]] = {}
 
-    def open(self) -> Flights | None:
-        """Joins the mesh if necessary. Returns None while this process must not store values."""
+    def open(self, missed: str | None = None) -> Flights | None:
+        """Joins the mesh if necessary. Returns None while this process must not store values.
+
+        `missed` is a key that the caller did not find, and that a new table has yet to count.
+        """
         peer = None if _peer.is_exiting() else _peer.start()
         if not isinstance(peer, Peer):
             return None
-        flights = self._attach(peer)
+        flights = self._attach(peer, missed)
         return None if peer.problem else flights
 
     def load(self, key: str, owner: int, tags: Sequence[str], loader: Callable[[], Any]) -> Any:
@@ -78,13 +81,18 @@ class Table:
 
     async def invalidate_async(self, invalidation: Invalidation) -> None:
         """Like `invalidate`. Cancelling it abandons only the wait."""
-        await asyncio.to_thread(_peer.hand_over, self._publish(invalidation))
+        await to_thread(_peer.hand_over, self._publish(invalidation))
+
+    def stats(self) -> dict[str, int]:
+        """Returns the counters of this process's table, or none if it has no peer."""
+        self.open()
+        return self.store.stats() if _native.running_peer() else {}
 
     def _miss(self, key: str, owner: int, tags: Sequence[str]) -> Miss | None:
         check_key(key)
         for tag in tags:
             check_tag(tag)
-        flights = self.open()
+        flights = self.open(key)
         if flights is None:
             return None
         return Miss(self.store, flights, key, owner, tags, self.options.copy)
@@ -94,11 +102,13 @@ class Table:
         encode(key, value, copies=self.options.copy)
         return value
 
-    def _attach(self, peer: Peer) -> Flights:
+    def _attach(self, peer: Peer, missed: str | None = None) -> Flights:
         state: _peer.PeerState = peer.state
         if (flights := state.flights.get(self.store)) is None:
             self.store.attach(peer)
             flights = state.flights.setdefault(self.store, {})
+            if missed is not None:
+                self.store.get(missed, ANY_OWNER, None)
         return flights
 
     def _publish(self, invalidation: Invalidation) -> Peer:

@@ -61,8 +61,9 @@ def parse(role: str, text: object, signature: inspect.Signature) -> Template:
     if not isinstance(text, str):
         raise TypeError(f"a {role} template must be a str such as 'user:{{id}}', not {text!r}")
     literals = [""]
-    fields = []
+    fields: list[Field] = []
     try:
+        text.encode()
         for literal, label, specification, conversion in string.Formatter().parse(text):
             literals[-1] += literal
             if label is None:

@@ -3,6 +3,8 @@
 
 # The oldest supported glibc: that of Debian 10 and RHEL 8.
 glibc_floor=2.28
+# Zig compiles the C dependencies for either architecture, and links against an old glibc.
+zig=ziglang==0.15.2
 
 repository=$(cd "$(dirname "$0")/.." && pwd)
 host_cpu=$(uname -m | sed s/arm64/aarch64/)
@@ -13,6 +15,16 @@ die() { echo "$0: $*" >&2; exit 2; }
 
 # need COMMAND DEBIAN_PACKAGE
 need() { command -v "$1" > /dev/null || die "$1 is missing; install $2"; }
+
+# use_build_tools PACKAGE==VERSION...: installs tools from PyPI under target/tools, and adds them to
+# PATH.
+use_build_tools() {
+  local tools=$repository/target/tools/release
+  need python3 python3-venv
+  [ -x "$tools/bin/pip" ] || python3 -m venv "$tools"
+  export PATH="$tools/bin:$PATH"
+  python3 -m pip install --quiet --disable-pip-version-check --only-binary :all: "$@"
+}
 
 # handle_help ARGUMENT...: prints the script's header and exits, if the arguments ask for help.
 handle_help() {

@@ -222,7 +222,7 @@ fn strong_layers() -> Vec<Layer> {
 /// Every directory that is checked.
 const ALL: &[&str] = &[
     "src", "proto", "cache", "store", "broker", "strong", "resp", "agent", "sim", "bench", "tests",
-    "examples",
+    "examples", "python",
 ];
 
 /// The services that run in virtual time.
@@ -345,9 +345,10 @@ const BANS: &[Ban] = &[
             "resp/src",
             "agent/src",
             "sim/src",
+            "python/src",
         ],
-        except: &["cache/src/raw", "src/net/sys"],
-        reason: "unsafe code belongs in cache/src/raw or src/net/sys",
+        except: &["cache/src/raw", "src/net/sys", "python/src/raw"],
+        reason: "unsafe code belongs in cache/src/raw, src/net/sys or python/src/raw",
     },
     Ban {
         pattern: Paths(&["HashMap", "HashSet"]),

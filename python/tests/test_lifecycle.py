@@ -1,0 +1,112 @@
+"""Forks and exits: nothing is lost, stale, crashed or left hanging."""
+
+import sys
+
+import pytest
+
+import weft_mesh as weft
+from support import eventually, run
+
+PRELUDE = """
+import atexit, os, signal, sys, threading, warnings
+warnings.simplefilter("ignore", DeprecationWarning)
+late = []
+atexit.register(lambda: [call() for call in late])
+import weft_mesh as weft
+cache = weft.Cache("lifecycle")
+"""
+cache = weft.Cache("lifecycle")
+
+
+def script(source):
+    return run([sys.executable, "-c", PRELUDE + source])
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "cache.invalidate('key')",
+        "cache.invalidate('key'); os._exit(0)",
+        "weft.ready(); late.append(lambda: cache.invalidate('key'))",
+        "threading.Thread(target=cache.invalidate, args=['key']).start()",
+        "import asyncio; asyncio.run(cache.invalidate_async('key'))",
+        "weft.ready(); os.wait() if os.fork() else (cache.invalidate('key'), os._exit(0))",
+    ],
+)
+def test_exit_loses_no_invalidation(source):
+    # The first process to join makes a peer flush, which would hide a loss.
+    assert weft.ready()
+    script("cache.invalidate('other')")
+    cache.get_or_load("key", int), cache.get_or_load("kept", int)
+    script(source)
+    eventually(lambda: cache.get("key"), None)
+    assert cache.get("kept") == 0
+
+
+def test_import_and_decoration_start_no_thread():
+    result = script("cache.cached(lambda a: a); print(len(os.listdir('/proc/self/task')))")
+    assert result.stdout == "1\n"
+
+
+def test_fork_during_loads_gives_a_child_that_caches_afresh():
+    result = script("""
+def churn():
+    for number in iter(object, None):
+        cache.get_or_load(id(number) % 50, object)
+        cache.invalidate(id(number) % 50)
+entered = threading.Event()
+def stuck():
+    entered.set()
+    threading.Event().wait()
+for target in (churn, lambda: cache.get_or_load("stuck", stuck)):
+    threading.Thread(target=target, daemon=True).start()
+entered.wait()
+for _ in range(20):
+    cache.get_or_load("key", lambda: "parent")
+    if not (child := os.fork()):
+        assert cache.get("key") is None
+        assert weft.ready(60)
+        assert cache.get_or_load("stuck", lambda: "child") == "child"
+        assert weft.status().name.endswith("-1")
+        sys.exit()
+    print(os.waitpid(child, 0)[1], end="")
+""")
+    assert result.stdout == "0" * 20, result.stderr
+
+
+@pytest.mark.parametrize("attempt", range(5))
+def test_exit_during_loads_and_finalizers_is_clean(attempt):
+    result = script(f"""
+class Value:
+    def __del__(self, get=cache.get):
+        get("key")
+busy = threading.Barrier(4)
+def churn():
+    for number in range(10**9):
+        cache.get_or_load(number, Value)
+        cache.invalidate(number)
+        if number == {attempt} * 50:
+            busy.wait()
+for _ in range(3):
+    threading.Thread(target=churn, daemon=True).start()
+busy.wait()
+last = Value()
+""")
+    assert result.stderr == ""
+
+
+def test_signal_handler_can_use_the_cache():
+    result = script("""
+calls = []
+def handle(*_):
+    calls.append(cache.get_or_load("key", int))
+    cache.invalidate("key")
+    signal.setitimer(signal.ITIMER_REAL, 0.0005 * (len(calls) < 200))
+signal.signal(signal.SIGALRM, handle)
+handle()
+while len(calls) < 200:
+    cache.get_or_load("key", int)
+    cache.invalidate("key")
+print(len(calls))
+""")
+    assert result.stdout == "200\n"
