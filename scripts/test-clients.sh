@@ -67,7 +67,9 @@ copy_javascript() {
 lint() {
   ruff check --no-cache
   ruff format --no-cache --check
-  mypy --strict --cache-dir "$installed/mypy" examples/python bench/*.py tests/compat/generate_api.py
+  # scripts/test-python.sh checks the benchmarks of the Python package, which import it.
+  mypy --strict --cache-dir "$installed/mypy" examples/python bench/{docs,memory,resp,test_docs}.py \
+    tests/compat/generate_api.py
   (
     cd "$installed/node"
     node_modules/.bin/eslint --max-warnings 0

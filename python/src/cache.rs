@@ -1,11 +1,13 @@
 //! The entries of one cache: lookups, fills and invalidations.
 
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use weft::{EntryOptions, Invalidate, Mesh, PublishError};
+use weft::invalidation::AckError;
+use weft::{EntryOptions, Invalidate, Mesh};
 
 use crate::MeshError;
 use crate::handle::Handle;
@@ -93,19 +95,16 @@ impl Store {
         Ok(Reservation { permit: Some(self.table()?.reserve(key)), owner, options })
     }
 
-    fn invalidate_keys(&self, py: Python<'_>, keys: Vec<String>) -> PyResult<()> {
-        let table = self.table()?;
-        publish(py, || table.invalidate_keys(&keys))
+    fn invalidate_keys(&self, keys: Vec<String>) -> PyResult<()> {
+        publish(self.table()?.invalidate_keys(&keys))
     }
 
-    fn invalidate_tag(&self, py: Python<'_>, tag: &str) -> PyResult<()> {
-        let table = self.table()?;
-        publish(py, || table.invalidate_tag(tag))
+    fn invalidate_tag(&self, tag: &str) -> PyResult<()> {
+        publish(self.table()?.invalidate_tag(tag))
     }
 
-    fn invalidate_all(&self, py: Python<'_>) -> PyResult<()> {
-        let table = self.table()?;
-        publish(py, || table.invalidate_all())
+    fn invalidate_all(&self) -> PyResult<()> {
+        publish(self.table()?.invalidate_all())
     }
 
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
@@ -178,14 +177,17 @@ impl Reservation {
     }
 }
 
-/// Applies an invalidation here and queues it. Releases the GIL only if the queue is full.
-fn publish<'a, K: AsRef<[u8]>>(
-    py: Python<'_>,
-    invalidation: impl Fn() -> Invalidate<'a, K> + Sync,
-) -> PyResult<()> {
-    let result = match invalidation().try_now() {
-        Err(PublishError::Backpressure) => py.detach(|| invalidation().blocking()),
-        result => result,
-    };
-    result.map_err(|error| MeshError::new_err(format!("cannot invalidate: {error}")))
+/// Applies an invalidation here and queues it, without blocking.
+///
+/// A wait for zero peers marks the record as urgent. Receivers would otherwise delay by 5 ms the
+/// acknowledgement that the caller waits for next. If the queue is full, dropping the wait still
+/// publishes, if necessary for the whole namespace.
+fn publish<K: AsRef<[u8]> + Send>(invalidation: Invalidate<'_, K>) -> PyResult<()> {
+    let mut wait = invalidation.acked(0).publish_regardless().into_future();
+    match wait.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(Err(AckError::Publish(error))) => {
+            Err(MeshError::new_err(format!("cannot invalidate: {error}")))
+        }
+        _ => Ok(()),
+    }
 }

@@ -234,3 +234,13 @@ def test_agent_shares_keys_with_workers_and_shows_them(start, tmp_path, monkeypa
         name = process("weft.status().name")
         eventually(lambda: name in command("top", "--once"))
         eventually(lambda: "users" in json.dumps(command("top", "--output", "json")))
+
+
+def test_more_keys_than_the_queue_holds_are_all_invalidated(start):
+    writer, reader = start(), start()
+    assert_coherent(writer, reader)
+    for process in (writer, reader):
+        process("[user(None, number) for number in (0, 100_000, 199_999)]")
+    writer("users.invalidate(*range(200_000)) or weft.flush(60)")
+    for process in (writer, reader):
+        assert process("[users.get(number) for number in (0, 100_000, 199_999)]") == [None] * 3
