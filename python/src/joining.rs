@@ -3,19 +3,17 @@
 //! A process that cached before the others knew it would miss their invalidations for a while, and
 //! one that never reaches them would miss all.
 
-use std::net::{SocketAddr, UdpSocket};
-use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fs, io, thread};
+use std::{io, thread};
 
 use pollster::block_on;
-use weft::status::{Status, StreamState};
+use weft::status::Status;
 
 use crate::peer::{Peer, lock};
 use crate::process::{Level, log};
 use crate::roster::Stage;
-use crate::seeds;
+use crate::seeds::Hosts;
 
 /// The namespace of the record that a joining process has the others acknowledge.
 const GREETING_NAMESPACE: &str = "weft.python";
@@ -24,22 +22,28 @@ const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How long one check waits for acknowledgements.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(20);
-/// How long to wait for gossip about a member whose stream is known. It may have crashed.
+/// How long to wait for a member that only another host knows. It may have crashed.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A process that takes longer than this to join logs why.
 const WARNING_DELAY: Duration = Duration::from_secs(3);
 /// How long the first process on a seed host looks for other hosts, as any first peer does.
 const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
+/// How long one step of the sweep over the seeds' ports lasts at least.
+const SWEEP_STEP_MIN: Duration = Duration::from_millis(50);
 /// Siblings to contact directly. They introduce the rest.
 const LOCAL_SEEDS_MAX: usize = 64;
 
 struct Joining {
     peer: Arc<Peer>,
     started_at: Instant,
-    /// The inode of each watched file at the start.
-    files: Vec<Option<u64>>,
-    remote_seeds: Vec<SocketAddr>,
+    /// When the first peer of another host was live.
+    met_at: Option<Instant>,
+    /// The number of requests for another host's members, which go to each of its peers in turn.
+    requests: usize,
+    seed_hosts: Hosts,
+    /// The step of the sweep, and when it began.
+    sweep: (usize, Instant),
     resolved_at: Option<Instant>,
     /// What the mesh was last given.
     seeds: Vec<String>,
@@ -51,8 +55,10 @@ struct Joining {
 pub(crate) fn spawn(peer: Arc<Peer>) -> io::Result<()> {
     let joining = Joining {
         started_at: Instant::now(),
-        files: inodes(&peer),
-        remote_seeds: Vec::new(),
+        met_at: None,
+        requests: 0,
+        seed_hosts: Hosts::default(),
+        sweep: (0, Instant::now()),
         resolved_at: None,
         seeds: peer.plan.seeds.clone(),
         has_greeted: false,
@@ -65,9 +71,10 @@ pub(crate) fn spawn(peer: Arc<Peer>) -> io::Result<()> {
 impl Joining {
     fn run(mut self) {
         while self.peer.mesh.is_running() {
-            if inodes(&self.peer) != self.files {
+            // Leaving removes the peer from the roster too.
+            if !self.peer.is_findable() && self.peer.mesh.is_running() {
                 // Later processes would form a second mesh. The next call starts a new peer.
-                let message = "the runtime directory was removed or replaced; joining again";
+                let message = "the runtime directory was removed or damaged; joining again";
                 log(Level::Warning, message.to_owned());
                 break;
             }
@@ -83,11 +90,16 @@ impl Joining {
     }
 
     fn update_seeds(&mut self) {
-        let configured = &self.peer.plan.seeds;
         if self.resolved_at.is_none_or(|at| at.elapsed() >= RESOLVE_INTERVAL) {
-            (self.remote_seeds, self.resolved_at) =
-                (seeds::expand(configured), Some(Instant::now()));
+            self.seed_hosts = Hosts::resolve(&self.peer.plan.seeds);
+            self.resolved_at = Some(Instant::now());
         }
+        let (step, began_at) = self.sweep;
+        if began_at.elapsed() >= SWEEP_STEP_MIN {
+            self.sweep = (step.wrapping_add(1), Instant::now());
+        }
+        let remote =
+            self.seed_hosts.seeds(self.remote_members().is_empty().then_some(self.sweep.0));
         // Later siblings contact this process, and a seed that has exited would delay its leave.
         let local = self.peer.with_roster(|roster| {
             let siblings = if self.peer.is_ready() {
@@ -97,9 +109,8 @@ impl Joining {
             };
             Ok(Vec::from_iter(siblings.iter().filter_map(|sibling| roster.address(sibling.slot))))
         });
-        let addresses = local.iter().flatten().take(LOCAL_SEEDS_MAX).chain(&self.remote_seeds);
-        let seeds: Vec<String> =
-            addresses.map(ToString::to_string).chain(configured.clone()).collect();
+        let local = local.iter().flatten().take(LOCAL_SEEDS_MAX).map(ToString::to_string);
+        let seeds: Vec<String> = local.chain(remote).collect();
         if seeds != self.seeds && block_on(self.peer.mesh.set_seeds(&seeds)).is_ok() {
             self.seeds = seeds;
         }
@@ -111,15 +122,6 @@ impl Joining {
         block_on(mesh.refresh());
         let status = mesh.status();
         self.check_seeds(&status)?;
-        let is_unmet =
-            |it: &&weft::status::StreamStatus| !it.alive && it.state == StreamState::Open;
-        let mut unmet = status.streams.iter().filter(is_unmet);
-        if self.started_at.elapsed() < GOSSIP_TIMEOUT
-            && let Some(stream) = unmet.find(|it| self.peer.slot_of(&it.peer).is_none())
-            && !self.peer.plan.seeds.is_empty()
-        {
-            return Err(format!("no response from {}", stream.peer));
-        }
         if status.members_alive > 1 && !self.has_greeted {
             mesh.invalidate(GREETING_NAMESPACE, "")
                 .blocking()
@@ -136,14 +138,40 @@ impl Joining {
                 sibling.pid
             ));
         }
+        self.check_other_hosts()?;
         self.peer.confirm(true, CONFIRM_TIMEOUT)
+    }
+
+    /// Checks that this peer knows every member that a peer of another host knows.
+    fn check_other_hosts(&mut self) -> Result<(), String> {
+        let (remote, mesh) = (self.remote_members(), &self.peer.mesh);
+        if remote.is_empty()
+            || self.met_at.get_or_insert_with(Instant::now).elapsed() >= GOSSIP_TIMEOUT
+        {
+            return Ok(());
+        }
+        self.requests += 1;
+        let witness = &remote[self.requests % remote.len()];
+        let report = block_on(mesh.inspector().links(witness))
+            .map_err(|_| format!("no response from {witness}"))?;
+        let known = mesh.members();
+        let mut live = report.links.iter().filter(|link| link.is_live());
+        let unmet = live.find(|link| !known.iter().any(|member| member.name == link.name));
+        unmet.map_or(Ok(()), |link| Err(format!("no response from {}", link.name)))
+    }
+
+    /// Returns the live members that are not in this host's roster.
+    fn remote_members(&self) -> Vec<String> {
+        let mut members = self.peer.live_members();
+        members.retain(|name| self.peer.slot_of(name).is_none());
+        members
     }
 
     /// Checks that the seeds have been reached, by this process or by a sibling.
     fn check_seeds(&self, status: &Status) -> Result<(), String> {
         let peer = &self.peer;
         if peer.plan.seeds.is_empty()
-            || peer.live_members().iter().any(|name| peer.slot_of(name).is_none())
+            || !self.remote_members().is_empty()
             || !peer.with_roster(|roster| roster.siblings(Stage::Caching))?.is_empty()
         {
             return Ok(());
@@ -151,11 +179,9 @@ impl Joining {
         if let Some(reason) = &status.shut_out {
             return Err(reason.clone());
         }
-        // Only a local address can be bound.
-        let is_local = |seed: &SocketAddr| UdpSocket::bind((seed.ip(), 0)).is_ok();
-        let mut same_port =
-            self.remote_seeds.iter().filter(|seed| seed.port() == status.addr.port());
-        if same_port.any(is_local) && self.started_at.elapsed() >= SEED_TIMEOUT {
+        if self.started_at.elapsed() >= SEED_TIMEOUT
+            && self.seed_hosts.include_local(status.addr.port())
+        {
             let message = "no other host has responded, so this seed host caches on its own; unless \
                            it is the first, check the seeds, the key and the firewall";
             log(Level::Warning, message.to_owned());
@@ -181,9 +207,4 @@ impl Joining {
             }
         }
     }
-}
-
-fn inodes(peer: &Peer) -> Vec<Option<u64>> {
-    let inode = |path| fs::metadata(path).ok().map(|metadata| metadata.ino());
-    peer.plan.watched_files.iter().map(inode).collect()
 }

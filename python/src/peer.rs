@@ -1,5 +1,6 @@
 //! A process's peer: its start, its waits for other peers, and its end.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
@@ -32,7 +33,8 @@ pub(crate) struct Plan {
     advertise: Option<IpAddr>,
     is_strict: bool,
     roster: PathBuf,
-    pub(crate) watched_files: Vec<PathBuf>,
+    local_key_file: PathBuf,
+    local_key: String,
 }
 
 pub(crate) struct Peer {
@@ -40,6 +42,8 @@ pub(crate) struct Peer {
     pub(crate) plan: Plan,
     /// `None` once the peer has left.
     roster: Mutex<Option<Roster>>,
+    /// The address in its slot.
+    address: SocketAddr,
     is_ready: AtomicBool,
     /// Why the peer is not ready.
     pub(crate) problem: Mutex<String>,
@@ -56,11 +60,13 @@ impl Peer {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
             ip => ip,
         };
-        roster.listen_at(SocketAddr::new(ip, port)).map_err(unusable)?;
+        let address = SocketAddr::new(ip, port);
+        roster.listen_at(address).map_err(unusable)?;
         let is_only_process = roster.siblings(Stage::Listening).map_err(unusable)?.is_empty();
         let peer = Self {
             mesh,
             roster: Mutex::new(Some(roster)),
+            address,
             is_ready: AtomicBool::new(false),
             problem: Mutex::new("this process is still joining".to_owned()),
             plan,
@@ -89,6 +95,20 @@ impl Peer {
         let roster = lock(&self.roster);
         read(roster.as_ref().ok_or("this process has left the mesh")?)
             .map_err(|error| format!("cannot use {}: {error}", self.plan.roster.display()))
+    }
+
+    /// Returns whether a new process would still find this one, and have its key.
+    pub(crate) fn is_findable(&self) -> bool {
+        let key = match std::fs::read_to_string(&self.plan.local_key_file) {
+            Ok(text) => text.trim() == self.plan.local_key,
+            // Running out of descriptors, for example, says nothing about the file.
+            Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData),
+        };
+        let is_listed = |roster: &Roster| {
+            Ok(roster.is_at(&self.plan.roster)?
+                && roster.address(roster.slot) == Some(self.address))
+        };
+        key && self.with_roster(is_listed).unwrap_or(false)
     }
 
     /// Returns the names of the live members, including this one.

@@ -10,7 +10,7 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use pyo3::prelude::*;
@@ -54,6 +54,11 @@ impl Roster {
             }
         }
         Err(io::Error::other(format!("all {SLOTS_MAX} slots are in use; run fewer processes")))
+    }
+
+    /// Returns whether `path` still leads to this file.
+    pub(crate) fn is_at(&self, path: &Path) -> io::Result<bool> {
+        Ok(path.metadata()?.ino() == self.file.metadata()?.ino())
     }
 
     /// Returns the address that the slot's current or last process had.

@@ -1,6 +1,7 @@
 //! Turns the seed of a host into the addresses that its workers may have.
 
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::ops::RangeInclusive;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -8,32 +9,70 @@ use weft::mesh::SeedSpec;
 
 /// The ports that the workers of one host choose from.
 pub(crate) const PORTS: u16 = 64;
-/// A peer uses 256 seeds. The rest is for the configured ones and for this host's processes.
-const ADDRESSES_MAX: usize = 160;
-/// Ports that are tried on each host, however many hosts there are.
-const PORTS_PER_HOST_MIN: usize = 5;
+/// The ports of an agent and of the first two workers on a host that has just started.
+const FIRST_PORTS: u16 = 3;
+/// The further addresses that one step of a sweep tries. The library retries each seed less often
+/// the more there are, and must find a restarted host before that stops looking.
+const SWEEP_ADDRESSES: usize = 16;
+/// Keeps the addresses within the library's limit of 256.
+const HOSTS_MAX: usize = 48;
 
-/// Returns each seed's own port and those that follow it.
-///
-/// The first few would not do, because a reload starts the new workers before it stops the old
-/// ones. This can block on a name lookup. The library reports the names that do not resolve.
-pub(crate) fn expand(seeds: &[String]) -> Vec<SocketAddr> {
-    let resolve = |seed: &String| match seed.parse() {
-        Ok(SeedSpec::Addr(address)) => vec![address],
-        Ok(SeedSpec::Host { host, port }) => {
-            (host, port).to_socket_addrs().map(Vec::from_iter).unwrap_or_default()
+/// The configured seeds, after a lookup.
+#[derive(Default)]
+pub(crate) struct Hosts {
+    resolved: Vec<SocketAddr>,
+    /// The library keeps trying these names, and reports them.
+    unresolved: Vec<String>,
+}
+
+impl Hosts {
+    /// This blocks on name lookups.
+    pub(crate) fn resolve(seeds: &[String]) -> Self {
+        let mut hosts = Self::default();
+        for seed in seeds {
+            match seed.parse() {
+                Ok(SeedSpec::Addr(address)) => hosts.resolved.push(address),
+                Ok(SeedSpec::Host { host, port }) => match (host, port).to_socket_addrs() {
+                    Ok(addresses) => hosts.resolved.extend(addresses),
+                    Err(_) => hosts.unresolved.push(seed.clone()),
+                },
+                Ok(SeedSpec::File(_)) | Err(_) => hosts.unresolved.push(seed.clone()),
+            }
         }
-        Ok(SeedSpec::File(_)) | Err(_) => Vec::new(),
-    };
-    let mut hosts: Vec<SocketAddr> = seeds.iter().flat_map(resolve).collect();
-    hosts.sort_unstable();
-    hosts.dedup();
-    let per_host = (ADDRESSES_MAX / hosts.len().max(1)).max(PORTS_PER_HOST_MIN);
-    let ports = |host: SocketAddr| {
-        let range = host.port()..=host.port().saturating_add(PORTS);
-        range.take(per_host).map(move |port| SocketAddr::new(host.ip(), port))
-    };
-    hosts.into_iter().flat_map(ports).take(ADDRESSES_MAX).collect()
+        hosts.resolved.sort_unstable();
+        hosts.resolved.dedup();
+        hosts.resolved.truncate(HOSTS_MAX);
+        hosts
+    }
+
+    /// Returns each host's first ports, and the further ones of a step of the sweep, if any.
+    ///
+    /// A reload starts the new workers before it stops the old ones, so the first can all be unused.
+    pub(crate) fn seeds(&self, sweep_step: Option<usize>) -> Vec<String> {
+        let further: Vec<_> = self.addresses(FIRST_PORTS..=PORTS).collect();
+        let swept = sweep_step.and_then(|step| {
+            let steps = further.len().div_ceil(SWEEP_ADDRESSES);
+            further.chunks(SWEEP_ADDRESSES).nth(step.checked_rem(steps)?)
+        });
+        let addresses =
+            self.addresses(0..=FIRST_PORTS - 1).chain(swept.into_iter().flatten().copied());
+        addresses.map(|address| address.to_string()).chain(self.unresolved.clone()).collect()
+    }
+
+    /// Returns whether a seed stands for this host's worker on `port`.
+    pub(crate) fn include_local(&self, port: u16) -> bool {
+        // Only a local address can be bound.
+        let mut same_port = self.addresses(0..=PORTS).filter(|address| address.port() == port);
+        same_port.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+    }
+
+    fn addresses(&self, offsets: RangeInclusive<u16>) -> impl Iterator<Item = SocketAddr> {
+        offsets.flat_map(|offset| {
+            self.resolved.iter().filter_map(move |host| {
+                Some(SocketAddr::new(host.ip(), host.port().checked_add(offset)?))
+            })
+        })
+    }
 }
 
 /// Validates a seed and returns its host.

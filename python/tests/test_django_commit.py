@@ -90,12 +90,16 @@ def test_commit_follows_the_given_database(cache):
 
 
 def test_commit_invalidates_after_an_earlier_callback_raises(name):
-    with contextlib.suppress(ZeroDivisionError), transaction.atomic():
+    def change():
         transaction.on_commit(lambda: 1 / 0)
         rename("new")
         invalidate_on_commit(name, 1)
         assert in_thread(lambda: name(1)) == "old"
-    assert name(1) == "new"
+
+    # An exception that is kept also keeps the callbacks that it skipped.
+    with pytest.raises(ZeroDivisionError) as kept:
+        transaction.atomic(change)()
+    assert name(1) == "new", kept
 
 
 def test_commit_runs_later_callbacks_if_the_mesh_fails(cache, monkeypatch, caplog):

@@ -64,6 +64,14 @@ def write_key(path):
     return path
 
 
+@contextlib.contextmanager
+def occupied(ports):
+    with contextlib.ExitStack() as stack:
+        for port in ports:
+            stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind(("127.0.0.1", port))
+        yield
+
+
 def members(process):
     return len(process("weft.status().members"))
 
@@ -113,12 +121,16 @@ def test_directory_that_others_control_is_not_used(start, tmp_path, fault):
     assert process.log().count("only this user can access") == 1
     with pytest.raises(RemoteError, match=r"MeshError: cannot invalidate.*WEFT_RUNTIME_DIR"):
         process("user.invalidate(1)")
+    with pytest.raises(RemoteError, match=r"MeshError: .*WEFT_RUNTIME_DIR"):
+        process("weft.flush()")
 
 
-def test_processes_meet_again_after_their_directory_is_removed(start):
+@pytest.mark.parametrize("damaged", ["", "key", "roster-v1"])
+def test_processes_meet_again_after_their_directory_is_damaged(start, damaged):
     old = start()
     assert old("is_caching()")
-    shutil.rmtree(next(Path(os.environ["WEFT_RUNTIME_DIR"]).iterdir()))
+    [directory] = Path(os.environ["WEFT_RUNTIME_DIR"]).glob("*/*")
+    (directory / damaged).write_text("") if damaged else shutil.rmtree(directory)
     new = start()
     eventually(lambda: members(old), 2)
     assert old("weft.ready(60)")
@@ -162,9 +174,10 @@ def test_max_staleness_stops_hits_while_a_peer_is_silent(start):
 
 
 def test_hosts_need_only_a_seed_and_a_key(start, hosts):
-    old, current = start(**hosts[0]), start(**hosts[0])
-    # After a reload, the seed's own port is unused.
-    old.exit()
+    # After a reload, the first ports are unused.
+    first = int(hosts[0]["WEFT_BIND"].partition(":")[2])
+    with occupied(range(first, first + 40)):
+        current = start(**hosts[0])
     remote = [start(**hosts[1], WEFT_SEED=hosts[0]["WEFT_BIND"]) for _ in range(2)]
     assert_coherent(current, remote[1])
     assert_coherent(remote[0], current)
@@ -202,11 +215,22 @@ def test_first_seed_host_caches_on_its_own(start, hosts):
     assert_coherent(start(**hosts[1], WEFT_SEED=seeds), first)
 
 
+def test_restarted_seed_host_is_found_before_it_gives_up(start, hosts):
+    # Each seed stands for many ports, and the library spaces its retries by their number.
+    seeds = ",".join([hosts[0]["WEFT_BIND"], f"127.0.0.1:{reserve_ports(PORTS)}"])
+    seed = start(**hosts[0])
+    reader = start(**hosts[1], WEFT_SEED=seeds)
+    seed.exit()
+    # Outlasts the one immediate retry that follows a departure.
+    since = reader("__import__('time').monotonic()")
+    eventually(lambda: reader("__import__('time').monotonic()") > since + 1)
+    seed = start(**hosts[0], WEFT_SEED=seeds)
+    assert members(seed) == 2, seed.log()
+
+
 def test_full_port_range_disables_caching_until_a_port_is_free(start, hosts):
     first = int(hosts[0]["WEFT_BIND"].partition(":")[2])
-    with contextlib.ExitStack() as stack:
-        for port in range(first, first + 64):
-            stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind(("127.0.0.1", port))
+    with occupied(range(first, first + 64)):
         process = start(ready=False, **hosts[0])
         assert not process("is_caching()")
         assert f"ports {first} to {first + 63} of 127.0.0.1 are all in use" in process.log()

@@ -145,6 +145,8 @@ def flush(timeout: Duration = _TIMEOUT_DEFAULT_S) -> None:
         if problem := peer.problem or _confirm(peer, deadline, by_all=True):
             raise MeshError(f"invalidations are not confirmed: {problem}")
         peer.state.has_unconfirmed = False
+    elif _app.failure[0] == os.getpid():
+        raise MeshError(f"this process is not in the mesh: {_app.failure[2]}")
 
 
 async def flush_async(timeout: Duration = _TIMEOUT_DEFAULT_S) -> None:
@@ -201,6 +203,7 @@ def start() -> Peer | str:
         if (pid, cause) != (os.getpid(), str(error)):
             logger.error("cannot join the mesh, so nothing is cached: %s", error)
         return str(error)
+    _app.failure = (0, 0.0, "")
     _register_exit_hooks()
     _warn_of_several_projects(settings)
     if not settings.is_networked:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from . import _native
 from ._native import MeshError
-from ._settings import IpAddress, Settings, read_keys
+from ._settings import IpAddress, Settings
 
 # The agent's default, so that one without `--cluster` can be a seed.
 DEFAULT_CLUSTER = "weft"
@@ -35,8 +35,9 @@ class Plan:
     advertise: IpAddress | None
     is_strict: bool
     roster: Path
-    # The peer starts again if one of these is replaced.
-    watched_files: tuple[Path, ...]
+    # The peer starts again if the directory's own key changes.
+    local_key_file: Path
+    local_key: str = field(repr=False)
 
 
 def plan(settings: Settings, project: Path) -> Plan:
@@ -74,7 +75,8 @@ def plan(settings: Settings, project: Path) -> Plan:
         advertise=settings.advertise,
         is_strict=settings.horizon == "strict",
         roster=directory / ROSTER,
-        watched_files=(directory / KEY, directory / ROSTER),
+        local_key_file=directory / KEY,
+        local_key=local_key,
     )
 
 
@@ -118,6 +120,10 @@ def _make_private(path: Path) -> None:
 
 def _local_key(path: Path) -> str:
     """Returns the directory's key. Of several processes that generate one, the first wins."""
+    with contextlib.suppress(FileNotFoundError):
+        # Any process that has used a damaged key notices the new one, and joins again.
+        if not re.fullmatch(rb"[0-9a-f]{64}\n", path.read_bytes()):
+            path.unlink()
     if not path.exists():
         draft = path.with_suffix(f".{os.urandom(8).hex()}")
         try:
@@ -127,4 +133,4 @@ def _local_key(path: Path) -> str:
                 os.link(draft, path)
         finally:
             draft.unlink(missing_ok=True)
-    return read_keys(path)[0]
+    return path.read_text().strip()

@@ -61,14 +61,14 @@ def read(arguments: Mapping[str, object]) -> Settings:
                 raise ValueError("WEFT_KEY_FILE is set too; remove one of them")
             values[name] = parse(value)
             if name == "key_file":
-                values["key"] = read_keys(values[name])
+                values["key"] = _read_keys(values[name])
         except (TypeError, ValueError) as error:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             raise kind(f"invalid {source}: {error}") from None
     return Settings(**values)
 
 
-def read_keys(path: Path) -> tuple[str, ...]:
+def _read_keys(path: Path) -> tuple[str, ...]:
     """Reads a key file by the agent's rules. Errors never quote its content."""
     if _KEY.fullmatch(path.name):
         raise ValueError("this is a key, not a path; put it in a file or in WEFT_KEY")

@@ -74,6 +74,9 @@ def invalidate_at_end(
             publish()
 
     connection.on_commit(callback)
-    # Django has no rollback hook, but it drops its callbacks after a rollback, and after one of
-    # them has raised. Releasing the callback therefore publishes too.
+    # It goes first, because other callbacks may read the cache, and one that raises skips the rest.
+    # Django's TestCase never commits, and finds new callbacks by their position.
+    if not any(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks):
+        connection.run_on_commit.insert(0, connection.run_on_commit.pop())
+    # Django has no rollback hook, but it then drops its callbacks, so releasing one publishes too.
     finalizer = weakref.finalize(callback, publish)
