@@ -4,7 +4,7 @@
 //! `weft_mesh/_native.pyi` describes the interface between the two.
 //!
 //! No thread of Weft enters the interpreter. Removed values and log events wait in the queues of
-//! [`process`] until the application's next call.
+//! `process` until the application's next call.
 
 #![deny(unsafe_code)]
 
