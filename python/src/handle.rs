@@ -70,6 +70,11 @@ impl Handle {
         self.peer.leave()
     }
 
+    /// Leaves if the runtime directory no longer leads to this peer.
+    fn leave_if_lost(&self) {
+        self.peer.leave_if_lost();
+    }
+
     fn status<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         py.detach(|| block_on(self.mesh().refresh()));
         let (status, fields) = (self.mesh().status(), PyDict::new(py));

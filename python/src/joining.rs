@@ -70,12 +70,9 @@ pub(crate) fn spawn(peer: Arc<Peer>) -> io::Result<()> {
 
 impl Joining {
     fn run(mut self) {
-        while self.peer.mesh.is_running() {
-            // Leaving removes the peer from the roster too.
-            if !self.peer.is_findable() && self.peer.mesh.is_running() {
-                // Later processes would form a second mesh. The next call starts a new peer.
-                let message = "the runtime directory was removed or damaged; joining again";
-                log(Level::Warning, message.to_owned());
+        loop {
+            self.peer.leave_if_lost();
+            if !self.peer.mesh.is_running() {
                 break;
             }
             self.update_seeds();

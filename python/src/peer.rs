@@ -15,6 +15,7 @@ use weft::invalidation::AckError;
 use weft::mesh::{BindError, HorizonPolicy};
 use weft::{Key, Mesh, StartError};
 
+use crate::process::{Level, log};
 use crate::roster::{Roster, Sibling, Stage};
 use crate::{MeshError, seeds};
 
@@ -97,8 +98,18 @@ impl Peer {
             .map_err(|error| format!("cannot use {}: {error}", self.plan.roster.display()))
     }
 
+    /// Leaves if later processes would form a second mesh. The next call then starts a new peer.
+    pub(crate) fn leave_if_lost(&self) {
+        // Leaving removes the peer from the roster too.
+        if !self.is_findable() && self.mesh.is_running() {
+            let message = "the runtime directory was removed or damaged; joining again";
+            log(Level::Warning, message.to_owned());
+            self.leave();
+        }
+    }
+
     /// Returns whether a new process would still find this one, and have its key.
-    pub(crate) fn is_findable(&self) -> bool {
+    fn is_findable(&self) -> bool {
         let key = match std::fs::read_to_string(&self.plan.local_key_file) {
             Ok(text) => text.trim() == self.plan.local_key,
             // Running out of descriptors, for example, says nothing about the file.

@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -136,6 +137,23 @@ def test_processes_meet_again_after_their_directory_is_damaged(start, damaged):
     assert old("weft.ready(60)")
     assert_coherent(new, old)
     assert "joining again" in old.log()
+
+
+def test_invalidation_reaches_processes_that_met_in_a_new_directory(start):
+    old, new = start(), start(ready=False)
+    [directory] = Path(os.environ["WEFT_RUNTIME_DIR"]).glob("*/*")
+    assert old("is_caching()")
+    shutil.rmtree(directory)
+    assert new("weft.ready(60) and is_caching()")
+    old("user.invalidate('probe') or weft.flush(60)")
+    assert new("users.get('probe')") is None
+
+
+def test_flush_outlasts_the_processes_of_a_removed_directory(start):
+    process = start()
+    [directory] = Path(os.environ["WEFT_RUNTIME_DIR"]).glob("*/*")
+    process("weft.flush(0.1)")
+    assert time.time() > directory.stat().st_mtime + 1
 
 
 def test_killed_process_is_replaced_and_not_awaited(start):

@@ -57,6 +57,8 @@ class Status:
 class PeerState:
     """What belongs to one peer, and is therefore left behind by a fork."""
 
+    # By then, the processes of a runtime directory that this one replaced have left.
+    settled_at: float
     started_at: float = field(default_factory=time.monotonic)
     # The loads in flight of each cache that has a table in this peer.
     flights: dict[_native.Store, "Flights"] = field(default_factory=dict)
@@ -137,10 +139,13 @@ def flush(timeout: Duration = _TIMEOUT_DEFAULT_S) -> None:
     """Waits until every live process has applied this one's invalidations.
 
     Raises MeshError, which names the missing processes, if they do not in time. The invalidations
-    still reach them when they respond.
+    still reach them when they respond. A new runtime directory adds up to 1.5 s to the timeout.
     """
     deadline = _deadline(timeout)
     if peer := _native.running_peer():
+        if (delay := peer.state.settled_at - time.monotonic()) > 0:
+            time.sleep(delay)
+            deadline += delay
         _wait_until_joined(peer, deadline)
         if problem := peer.problem or _confirm(peer, deadline, by_all=True):
             raise MeshError(f"invalidations are not confirmed: {problem}")
@@ -197,7 +202,8 @@ def start() -> Peer | str:
     if not _app.projects:
         _app.projects.append(_project.of_caller())
     try:
-        peer = _native.start_peer(_rendezvous.plan(settings, _app.projects[0]), PeerState())
+        plan = _rendezvous.plan(settings, _app.projects[0])
+        peer = _native.start_peer(plan, PeerState(plan.settled_at))
     except MeshError as error:
         _app.failure = (os.getpid(), time.monotonic(), str(error))
         if (pid, cause) != (os.getpid(), str(error)):

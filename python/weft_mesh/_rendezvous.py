@@ -5,6 +5,7 @@ import ipaddress
 import os
 import re
 import stat
+import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -18,6 +19,8 @@ DEFAULT_CLUSTER = "weft"
 FIRST_PORT = 7947
 KEY = "key"
 ROSTER = "roster-v1"
+# Each process checks its directory once a second, and leaves if that has been replaced.
+_SETTLE_S = 1.5
 
 
 @dataclass(frozen=True)
@@ -38,6 +41,8 @@ class Plan:
     # The peer starts again if the directory's own key changes.
     local_key_file: Path
     local_key: str = field(repr=False)
+    # The monotonic time by which the processes of any earlier directory have left.
+    settled_at: float
 
 
 def plan(settings: Settings, project: Path) -> Plan:
@@ -57,6 +62,8 @@ def plan(settings: Settings, project: Path) -> Plan:
         for path in (directory.parent, directory):
             _make_private(path)
         local_key = _local_key(directory / KEY)
+        # Only a new key or roster changes the directory.
+        age = time.time() - directory.stat().st_mtime if (directory / ROSTER).exists() else 0
     except (OSError, ValueError) as error:
         raise MeshError(
             f"cannot use {directory}: {error}; remove it, or set WEFT_RUNTIME_DIR to another "
@@ -77,6 +84,7 @@ def plan(settings: Settings, project: Path) -> Plan:
         roster=directory / ROSTER,
         local_key_file=directory / KEY,
         local_key=local_key,
+        settled_at=time.monotonic() + _SETTLE_S - max(age, 0),
     )
 
 

@@ -112,6 +112,9 @@ class Table:
         return flights
 
     def _publish(self, invalidation: Invalidation) -> Peer:
+        if running := _native.running_peer():
+            # Other processes may already cache in a mesh of their own.
+            running.leave_if_lost()
         while isinstance(peer := _peer.start(), Peer):
             self._attach(peer)
             try:
