@@ -284,7 +284,7 @@ def speed(stack: contextlib.ExitStack, divisor: int) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench-python.sh", description=__doc__)
     parser.add_argument(
-        "mode", nargs="?", choices=["recycle"], help="recycle 5,000 workers instead"
+        "mode", nargs="?", choices=["recycle"], help="recycle 20,000 workers instead"
     )
     parser.add_argument("--quick", action="store_true", help="do a tenth of the work")
     options = parser.parse_args()

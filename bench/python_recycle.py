@@ -1,4 +1,4 @@
-"""Recycles workers beside long-lived observers, to show that nothing is lost and nothing grows.
+"""Recycles workers beside long-lived observers, to show that nothing is lost and costs level off.
 
 Each worker is forked, joins, invalidates one key that the observers have cached, and exits.
 """
@@ -18,7 +18,8 @@ from docgen.markdown import Cell, table
 from python_mesh import JOIN, TIMEOUT_S, Member, summary
 from resp import BenchmarkError
 
-RECYCLES = 5_000
+# Enough to fill the tables of departed processes.
+RECYCLES = 20_000
 OBSERVERS = 3
 # The workers that run at once, so that some join while others leave.
 WORKERS = 4
@@ -26,7 +27,7 @@ WORKERS = 4
 BATCH = 100
 # Each row ends with this many workers that run alone, so that the traffic is theirs.
 SAMPLES = 20
-ROWS = 5
+ROWS = 4
 # An invalidation that an observer has not applied this long after its batch counts as lost.
 LOST_AFTER_S = 10
 POLL_INTERVAL_S = 0.01
