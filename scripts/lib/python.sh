@@ -5,6 +5,8 @@
 python_dir=$PWD/target/python
 export PATH="$python_dir/venv/bin:$PATH:/usr/sbin:/sbin" PYTHONPYCACHEPREFIX=$python_dir/pycache
 export PIP_DISABLE_PIP_VERSION_CHECK=1
+# Otherwise each process compiles the standard library, which costs time and memory.
+unset PYTHONDONTWRITEBYTECODE
 
 # Installs the pinned packages, unless the same versions are already there.
 install_python_packages() {
