@@ -1,4 +1,4 @@
-"""Runs examples/python-decorator with the gunicorn command of its README."""
+"""Runs the README's snippet, and examples/python-decorator with its own gunicorn command."""
 
 import contextlib
 import json
@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from apps.servers import CLIENTS, GUNICORN_FLAGS, HOST, fetch, supervised, wait_for_port
-from support import ROOT, eventually, reserve_ports
+from support import ROOT, eventually, reserve_ports, worker
 
 README = ROOT / "examples/python-decorator/README.md"
 
@@ -34,6 +34,13 @@ def read_prices(port):
     with ThreadPoolExecutor(CLIENTS) as clients:
         responses = clients.map(lambda _: fetch(port, "GET", "/prices/tea"), range(4 * CLIENTS))
         return [json.loads(body) for _, body in responses]
+
+
+def test_readme_snippet_caches_and_invalidates(tmp_path):
+    (source,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    with worker(tmp_path, source) as process:
+        assert process("user(None, 42) or users.get(42, 'missing')") is None
+        assert process("user.invalidate(id=42) or users.get(42, 'missing')") == "missing"
 
 
 def test_example_write_reaches_workers_that_have_cached(port, tmp_path):

@@ -125,7 +125,7 @@ fn all_records_are_delivered_at_5_and_20_percent_loss() {
 #[test]
 #[ignore = "needs root"]
 fn all_records_are_delivered_from_a_peer_with_a_full_send_buffer() {
-    const RECORDS: usize = 20_000;
+    const BURST: usize = 20_000;
     let net = Net::new(3);
     let writer = &net.hosts()[2];
     // The writer gets the kernel's minimum send buffer, on a link slower than its publish rate.
@@ -139,11 +139,17 @@ fn all_records_are_delivered_from_a_peer_with_a_full_send_buffer() {
     wait_until("membership converges", TIMEOUT, || agents.iter().all(|agent| agent.alive() == 3));
 
     let cache = mesh.cache::<()>("default").expect("a cache");
-    for n in 0..RECORDS {
-        cache.invalidate(format!("burst-{n}")).blocking().expect("a full queue blocks");
-    }
-    wait_for_convergence(&agents, RECORDS as u64, TIMEOUT);
-    wait_until("unsent packets are counted", TIMEOUT, || mesh.metrics().packets_unsent > 0);
+    let mut records = 0_u64;
+    // On a busy machine, one burst of keys that compress well can be slower than the link.
+    wait_until("unsent packets are counted", TIMEOUT, || {
+        for _ in 0..BURST {
+            let key = format!("{:016x}", records.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+            cache.invalidate(key).blocking().expect("a full queue blocks");
+            records += 1;
+        }
+        mesh.metrics().packets_unsent > 0
+    });
+    wait_for_convergence(&agents, records, 2 * TIMEOUT);
 }
 
 #[test]
