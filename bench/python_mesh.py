@@ -1,4 +1,4 @@
-"""What the Python package's benchmarks share: processes in a private mesh, and figures."""
+"""Helpers for the Python benchmarks: processes in a private mesh, and summary statistics."""
 
 import contextlib
 import os

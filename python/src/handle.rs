@@ -15,7 +15,7 @@ use crate::{MeshError, joining, process};
 #[pyclass(frozen, name = "Peer", module = "weft_mesh._native")]
 pub(crate) struct Handle {
     peer: Arc<Peer>,
-    /// What Python keeps for as long as the peer runs.
+    /// The Python `PeerState`, which has the same lifetime as the peer.
     #[pyo3(get)]
     state: Py<PyAny>,
 }

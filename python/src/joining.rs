@@ -37,7 +37,7 @@ const LOCAL_SEEDS_MAX: usize = 64;
 struct Joining {
     peer: Arc<Peer>,
     started_at: Instant,
-    /// When the first peer of another host was live.
+    /// The time of the first contact with a peer on another host.
     met_at: Option<Instant>,
     /// The number of requests for another host's members, which go to each of its peers in turn.
     requests: usize,
@@ -45,7 +45,7 @@ struct Joining {
     /// The step of the sweep, and when it began.
     sweep: (usize, Instant),
     resolved_at: Option<Instant>,
-    /// What the mesh was last given.
+    /// The seeds last passed to `Mesh::set_seeds`.
     seeds: Vec<String>,
     has_greeted: bool,
     has_warned: bool,

@@ -22,7 +22,7 @@ use crate::{MeshError, seeds};
 /// Every worker has a repair log. This holds several hundred thousand invalidations.
 const LOG_BYTES: usize = 4 * 1024 * 1024;
 
-/// How to start a peer. See `Plan` in `weft_mesh/_rendezvous.py`.
+/// The settings of a new peer. See `Plan` in `weft_mesh/_rendezvous.py`.
 #[derive(FromPyObject)]
 pub(crate) struct Plan {
     cluster: String,
@@ -98,7 +98,8 @@ impl Peer {
             .map_err(|error| format!("cannot use {}: {error}", self.plan.roster.display()))
     }
 
-    /// Leaves if later processes would form a second mesh. The next call then starts a new peer.
+    /// Leaves if the runtime directory was removed or damaged, since later processes would form a
+    /// second mesh. The next use of a cache starts a new peer.
     pub(crate) fn leave_if_lost(&self) {
         // Leaving removes the peer from the roster too.
         if !self.is_findable() && self.mesh.is_running() {

@@ -55,9 +55,9 @@ class Status:
 
 @dataclass
 class PeerState:
-    """What belongs to one peer, and is therefore left behind by a fork."""
+    """The state of one peer. A forked child starts with a new one."""
 
-    # By then, the processes of a runtime directory that this one replaced have left.
+    # The monotonic time until which `flush` waits. See `Plan.settled_at`.
     settled_at: float
     started_at: float = field(default_factory=time.monotonic)
     # The loads in flight of each cache that has a table in this peer.
@@ -68,7 +68,7 @@ class PeerState:
 
 @dataclass
 class _Application:
-    """What a forked child inherits. The process IDs tell it which parts are its parent's."""
+    """The state that a forked child inherits. Process IDs mark the parts that are the parent's."""
 
     arguments: dict[str, object] = field(default_factory=dict)
     projects: list[Path] = field(default_factory=list)

@@ -162,7 +162,7 @@ cases! {
         },
         (REDIS_SET, "another namespace"),
         |fleet| {
-            // Left alone, b would be degraded from its tenth second on, because its seed is silent.
+            // The seed must restart: an agent with no peers is degraded ten seconds after start.
             fleet.stop_last();
             fleet.start_redis("a", "--resp-database=1=other");
         };
