@@ -10,14 +10,17 @@
 # the oldest record, applying, and running due timers. It excludes system calls, clocks and
 # watchers.
 #
+# Uses $WEFT_SIM, or else the build of `scripts/test-simulator.sh scripted`. The limit is for that
+# build, whose assertions and overflow checks add about a fifth to a release build's count.
+#
 # Exit codes: 0 within the limit, 1 above the limit, 2 invalid argument or missing tool.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/build.sh
 
-# 10 % above the count when the limit was set: the C library selects different routines on other
-# processors, and other compiler versions generate different code.
-limit=8200
+# About 2 % above the count, because the C library selects different routines on other processors.
+limit=9890
+simulator=${WEFT_SIM:-target/debug/weft-sim}
 records=10000
 
 profile=no
@@ -27,19 +30,12 @@ case "${1-}" in
   *) sed -n '2,6s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
 esac
 command -v valgrind > /dev/null || { echo "valgrind is not installed (apt-get install valgrind)" >&2; exit 2; }
+[ -x "$simulator" ] || { echo "$simulator is missing; run scripts/test-simulator.sh scripted" >&2; exit 2; }
 
-# WEFT_SIM names an optimised build of the simulator, if there already is one.
-if [ -n "${WEFT_SIM-}" ]; then
-  receive=("$WEFT_SIM" receive --records)
-else
-  RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lib/optimize-reachable.sh \
-    cargo build --locked --quiet -p weft-features -p weft-sim --example receive
-  receive=(target/debug/examples/receive)
-fi
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 valgrind --tool=callgrind --callgrind-out-file="$out/profile" --toggle-collect='weft::sim::pair::Pair::receive*' \
-  "${receive[@]}" "$records" 2> "$out/said" || { cat "$out/said" >&2; exit 2; }
+  "$simulator" receive --records "$records" 2> "$out/said" || { cat "$out/said" >&2; exit 2; }
 counted=$(sed -n 's/.*Collected : *//p' "$out/said")
 each=$((counted / records))
 if [ "$profile" = yes ]; then
