@@ -64,10 +64,11 @@ run() {
 }
 
 build_unit_tests() {
+  # Only this build has injected bugs and their checkers, so the agent is tested as it ships. It
+  # comes first because it uses one core, and the agents on loopback can use the other.
+  build all -p weft-mesh --lib --features weft-mesh/planted
   build all "${basic_packages[@]}" --tests
   build all -p weft-mesh --test '*'
-  # Only this build has injected bugs and their checkers, so the agent is tested as it ships.
-  build all -p weft-mesh --lib --features weft-mesh/planted
   grep -v '/deps/process-[^/]*$' "$scratch/all" | sort > "$scratch/unit"
 }
 
