@@ -26,7 +26,7 @@ check_files() {
   local missing
   cargo fmt --all --check
   rustfmt --edition 2024 --check strong/codegen/lib.rs
-  shellcheck --external-sources scripts/*.sh scripts/lib/*.sh packaging/*.sh packaging/debian/p* .ci/run
+  shellcheck --external-sources scripts/*.sh scripts/lib/*.sh packaging/*.sh packaging/debian/p* .ci/*
   actionlint
   python3 -B bench/test_docs.py --quiet
   VAGRANT_HOME=target/vagrant VAGRANT_DOTFILE_PATH=target/vagrant/state VAGRANT_CHECKPOINT_DISABLE=1 \

@@ -2,8 +2,9 @@
 # Runs every check that scripts/test.sh omits: servers, browsers, network namespaces, the simulator,
 # lints, packaging and mixed versions. Needs Linux, and reuses the builds of scripts/test.sh.
 #
-#   scripts/test-full.sh             as root on Debian, installs missing tools first
-#   scripts/test-full.sh --no-root   omits the tests that need network namespaces, and says so
+#   scripts/test-full.sh                 as root on Debian, installs missing tools first
+#   scripts/test-full.sh --no-root       omits the tests that need network namespaces, and says so
+#   scripts/test-full.sh --build-ahead   only runs the builds that can overlap scripts/test.sh
 #
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
 set -euo pipefail
@@ -14,9 +15,11 @@ source scripts/lib/steps.sh
 # Ignored tests that do not belong here: benchmarks, long runs, and those of scripts/compat.sh.
 excluded='test(/is_measured|long_run_of|with_1000_peers|mixed_versions/)'
 options=()
+build_ahead=no
 for arg in "$@"; do
   case $arg in
     --no-root) options=(--no-root) excluded+=' or test(/netns|from_a_pid_namespace/)' ;;
+    --build-ahead) build_ahead=yes ;;
     -h | --help) usage ;;
     *) die "unknown argument: $arg (see --help)" ;;
   esac
@@ -88,6 +91,12 @@ simulator_and_lints() {
   wait $!
   cat "$scratch/seeds"
 }
+
+if [ "$build_ahead" = yes ]; then
+  separate_builds
+  summary
+  exit
+fi
 
 start separate_builds
 step "install tools" install_tools

@@ -13,6 +13,9 @@ source scripts/lib/build.sh
 source scripts/lib/steps.sh
 source scripts/lib/python.sh
 
+# These tests mostly wait, so inlining would cost more time than it saves.
+unset RUSTC_WORKSPACE_WRAPPER
+
 sources=(python/weft_mesh examples/python-decorator bench/python*.py)
 
 lint() {
