@@ -20,7 +20,7 @@ restore_cache() {
 
 cached_files() {
   # protobuf-build is strong/codegen. Files in `deps` without the prefix are programs.
-  find target/{debug,macos,python/build} -regextype posix-extended \
+  find target/{debug,lint,macos,python/build} -regextype posix-extended \
     -regex '.*/(\.fingerprint|build|deps)/(lib)?(weft|protobuf[-_]build)[^/]*' -prune -o \
     -regex '.*/debug/(\.fingerprint/|build/|deps/lib).*' ! -type d -print0
   find target/compat -maxdepth 2 -name weft -print0

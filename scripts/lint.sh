@@ -65,7 +65,8 @@ check_rustdoc() {
 (($# > 0)) || set -- files tidy clippy features rustdoc
 for check in "$@"; do
   case $check in
-    files | tidy | clippy | features | rustdoc) "check_$check" ;;
+    files | tidy) "check_$check" ;;
+    clippy | features | rustdoc) (use_lint_directory; "check_$check") ;;
     -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$0" ;;
     *) echo "$0: unknown check: $check (see --help)" >&2; exit 2 ;;
   esac

@@ -77,19 +77,20 @@ separate_builds() {
   step "build the last release" scripts/compat.sh build fc357ba
   step "build the Python wheel" scripts/test-python.sh install
   step "macOS" scripts/check-macos.sh
+  step "Clippy" scripts/lint.sh clippy
 }
 
-simulator_and_lints() {
-  step "simulator: build and scripted tests" scripts/test-simulator.sh scripted
-  step "simulator: seeds and injected bugs" scripts/test-simulator.sh seeds > "$scratch/seeds" &
-  step "instructions per received record" scripts/receiver-cost.sh
-  step "formatting, scripts, licences and layers" scripts/lint.sh files tidy
-  step "Clippy" scripts/lint.sh clippy
+lints() {
+  step "Clippy for smaller feature sets" scripts/lint.sh features
   step "rustdoc" scripts/lint.sh rustdoc
   step "packaged crates" scripts/check-packages.sh
-  step "Clippy for smaller feature sets" scripts/lint.sh features
-  wait $!
-  cat "$scratch/seeds"
+  step "formatting, scripts, licences and layers" scripts/lint.sh files tidy
+}
+
+simulator() {
+  step "simulator: build and scripted tests" scripts/test-simulator.sh scripted
+  step "instructions per received record" scripts/receiver-cost.sh
+  step "simulator: seeds and injected bugs" scripts/test-simulator.sh seeds
 }
 
 if [ "$build_ahead" = yes ]; then
@@ -104,7 +105,8 @@ step "install tools" install_tools
 step "build the tests" build_tests
 stop_if_failed
 step "documentation examples" run_tests --workspace --exclude weft-sim --doc -- --quiet --test-threads 4
-start simulator_and_lints
+start simulator
+start lints
 step "agents with servers or in namespaces" run basic --profile integration --run-ignored only -E "not ($excluded)"
 step "stores, brokers and sinks" run servers --profile integration
 step "interleavings, compatibility and benchmarks" run others --profile integration -E "not ($excluded)"
@@ -119,7 +121,8 @@ finish separate_builds
 step "Python package" scripts/test-python.sh lint test
 step "mixed versions" scripts/compat.sh fc357ba
 step "portable agent" portable_agent
-finish simulator_and_lints
+finish lints
+finish simulator
 
 summary
 ((${#options[@]} == 0)) || echo "omitted: tests in network namespaces (--no-root)"

@@ -17,6 +17,11 @@ run_tests() {
   cargo test --locked -p weft-features "$@"
 }
 
+# Gives lints a target directory of their own, because Cargo locks it for the whole of a build.
+use_lint_directory() {
+  export CARGO_TARGET_DIR=$PWD/target/lint
+}
+
 # The basic tier's packages, except weft-mesh, whose unit tests need `planted`.
 # shellcheck disable=SC2034 # read by the scripts that source this file
 basic_packages=(--package=weft-{agent,broker,cache,proto,resp,store,strong})
