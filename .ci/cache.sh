@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # Keeps compiled third-party crates and released agents between runs on one machine. Cargo checks
 # each restored crate against its version, features, flags and compiler. Nothing built from the
-# checkout is reused. Delete the file for a cold run. Source this from the repository's root.
+# checkout is reused. Delete the cache for a cold run, or after changing how scripts/compat.sh builds
+# a release. Source this file from the repository's root.
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/weft/ci-dependencies.tar
 # Outdated crates accumulate, so a larger cache is discarded.
@@ -19,7 +20,8 @@ restore_cache() {
 }
 
 cached_files() {
-  # protobuf-build is strong/codegen. Files in `deps` without the prefix are programs.
+  # Skips Weft's crates, including protobuf-build (strong/codegen). In `deps`, only libraries are
+  # kept, because the other files belong to test programs or are not needed.
   find target/{debug,lint,macos,python/build} -regextype posix-extended \
     -regex '.*/(\.fingerprint|build|deps)/(lib)?(weft|protobuf[-_]build)[^/]*' -prune -o \
     -regex '.*/debug/(\.fingerprint/|build/|deps/lib).*' ! -type d -print0

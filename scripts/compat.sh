@@ -49,8 +49,7 @@ build() (
   options=(--locked --package weft-agent --target-dir target)
   [ "$release" = b31bfee ] || options+=(--no-default-features --features "cli,strong")
   # These flags also override the release's settings for single packages.
-  CFLAGS=-O0 RUSTFLAGS="-C opt-level=0 -C debuginfo=0 -C debug-assertions=off" \
-    cargo build "${options[@]}" || exit 1
+  CFLAGS=-O0 RUSTFLAGS="-C opt-level=0 -C debuginfo=0" cargo build "${options[@]}" || exit 1
   mv target/debug/weft "$directory/weft"
   rm -rf "$directory/source"
 )

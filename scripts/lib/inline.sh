@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A RUSTC_WORKSPACE_WRAPPER that inlines small functions in the crates where tests spend their time.
 # Unoptimised code mostly calls the standard library's one-line functions. These passes remove the
-# calls for a fraction of the cost of an optimisation level, and keep assertions and overflow checks.
+# calls much faster than an optimisation level would, and keep assertions and overflow checks.
 # This needs Bash, because dash drops variables such as CARGO_BIN_EXE_weft-bench.
 
 case $* in
