@@ -9,6 +9,7 @@ import { fileURLToPath } from "node:url";
 import { expect, onTestFinished, test } from "vitest";
 
 const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
+const RELEASES = ["fc357ba", "03dc0ac"];
 
 const PROGRAM = `
 import { createStore, watchInvalidations, type Store } from "weft-browser";
@@ -47,10 +48,12 @@ test("packed package installs alone, type-checks and runs", () => {
   ]);
 
   writeFileSync(join(project, "main.ts"), PROGRAM);
-  copyFileSync(join(PACKAGE, "../tests/compat/fc357ba/api.ts"), join(project, "fc357ba.ts"));
+  for (const name of RELEASES) {
+    copyFileSync(join(PACKAGE, "../tests/compat", name, "api.ts"), join(project, `${name}.ts`));
+  }
   const tsc = join(PACKAGE, "node_modules/.bin/tsc");
-  run(tsc, "--strict", "--module", "nodenext", "main.ts", "fc357ba.ts");
-  run("node", "fc357ba.js");
+  run(tsc, "--strict", "--module", "nodenext", "main.ts", ...RELEASES.map((name) => `${name}.ts`));
+  for (const name of RELEASES) run("node", `${name}.js`);
   // Node.js has no IndexedDB.
   expect(run("node", "main.js")).toBe("Ann memory function function");
 });

@@ -3,8 +3,11 @@
 use toml::{Table, Value};
 
 /// Each line has a package's directory, a feature, and the package's features that it enables.
-const RELEASED: &str =
-    concat!(include_str!("b31bfee/features.txt"), include_str!("fc357ba/features.txt"));
+const RELEASED: &str = concat!(
+    include_str!("b31bfee/features.txt"),
+    include_str!("fc357ba/features.txt"),
+    include_str!("03dc0ac/features.txt")
+);
 
 fn enables(features: &Value, feature: &str, wanted: &str) -> bool {
     let Some(Value::Array(enabled)) = features.get(feature) else { return false };

@@ -8,6 +8,10 @@ mod api_b31bfee;
 #[rustfmt::skip]
 #[path = "fc357ba/api/mod.rs"]
 mod api_fc357ba;
+#[cfg(feature = "api")]
+#[rustfmt::skip]
+#[path = "03dc0ac/api/mod.rs"]
+mod api_03dc0ac;
 mod deprecated;
 mod features;
 mod files;

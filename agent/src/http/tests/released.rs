@@ -9,7 +9,8 @@ use crate::http::types::*;
 
 const DOCUMENTS: &str = concat!(
     include_str!("../../../../tests/compat/b31bfee/documents.jsonl"),
-    include_str!("../../../../tests/compat/fc357ba/documents.jsonl")
+    include_str!("../../../../tests/compat/fc357ba/documents.jsonl"),
+    include_str!("../../../../tests/compat/03dc0ac/documents.jsonl")
 );
 
 fn round_trip<T: Serialize + DeserializeOwned>(sample: &Value) -> Value {
@@ -85,7 +86,11 @@ fn released_json_fields_survive_a_round_trip() {
             "resync" => round_trip::<ResyncRequest>,
             "session-code" => round_trip::<CodeResponse>,
             "set" => round_trip::<SetRequest>,
+            "set-aside" => round_trip::<SetAsideDocument>,
             "siblings" => round_trip::<SiblingsResponse>,
+            "sink" => round_trip::<SinkResponse>,
+            "sink-request" => round_trip::<SinkRequest>,
+            "sink-skip" => round_trip::<SkipRequest>,
             "status" => round_trip::<StatusDocument>,
             "trace" => round_trip::<trace::TraceDocument>,
             "trace-request" => round_trip::<trace::TraceRequest>,

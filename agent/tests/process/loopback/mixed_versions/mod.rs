@@ -1,9 +1,13 @@
 //! Agents of a release and of this checkout, in one mesh and across a region link.
 //!
-//! `scripts/compat.sh` builds the release, and selects the submodule that applies to it.
+//! `scripts/compat.sh` builds the release, and selects the tests by their paths: `since_RELEASE`
+//! applies to that release and later ones, and `before_RELEASE` only to earlier ones.
 
 mod before_fc357ba;
+mod fleet;
+mod since_03dc0ac;
 mod since_fc357ba;
+mod since_fc357ba_before_03dc0ac;
 
 use std::collections::BTreeSet;
 use std::io::BufRead as _;

@@ -1,76 +1,16 @@
 //! A release with Redis sidecars, voters, causal namespaces and diagnostic requests.
 
-use std::net::SocketAddr;
-
 use serde_json::{Value, json};
-use weft_test_support::{ports, wait_until};
+use weft_test_support::wait_until;
 
+use super::fleet::Fleet;
 use super::{released, spec};
-use crate::agents::{Agent, AgentSpec};
+use crate::agents::Agent;
 use crate::diagnosis::Diagnosis;
 use crate::loopback::causal::{get, succeed};
 use crate::loopback::fleet::wait_for_fleet;
-use crate::loopback::resp::writers::{Writer, assert_nothing_lost, wait_for_progress};
-use crate::loopback::resp::{connect, query, run, wait_for_leader};
+use crate::loopback::resp::wait_for_leader;
 use crate::support::{TIMEOUT, WEFT, wait_for_agreement};
-
-const NAMES: [&str; 3] = ["a", "b", "c"];
-
-/// Three sidecars that keep their addresses across restarts and have each other as seeds.
-struct Fleet<F> {
-    addresses: [SocketAddr; 3],
-    /// Adds the settings of the agent with this name.
-    configure: F,
-    agents: Vec<Agent>,
-}
-
-impl<F: Fn(AgentSpec, &str) -> AgentSpec> Fleet<F> {
-    fn start_released(configure: F) -> Self {
-        let addresses = NAMES.map(|_| ports::reserve());
-        let mut fleet = Self { addresses, configure, agents: Vec::new() };
-        fleet.agents =
-            (0..NAMES.len()).map(|at| Agent::start(fleet.spec(&released(), at))).collect();
-        wait_for_agreement(&fleet.agents);
-        fleet
-    }
-
-    fn spec(&self, binary: &str, index: usize) -> AgentSpec {
-        // On a busy machine, the `lan` profile could declare a live leader down, which loses
-        // writes in any version.
-        let sidecar = spec(binary, NAMES[index], &["--resp=127.0.0.1:0", "--failure-detector=wan"])
-            .with("--bind", self.addresses[index])
-            .with("--seed", self.addresses.map(|address| address.to_string()).join(","));
-        (self.configure)(sidecar, NAMES[index])
-    }
-
-    /// Upgrades each agent and then rolls one back, while clients write through all of them.
-    /// `settle` waits until the next agent may stop, and returns the index of the leader.
-    fn upgrade_and_roll_back(
-        &mut self,
-        list: fn(usize) -> &'static str,
-        settle: impl Fn(&[Agent]) -> usize,
-    ) {
-        let leader = settle(&self.agents);
-        let writers = Writer::start_all(&self.agents, list);
-        wait_for_progress(&writers);
-        let mut restart = |index: usize, binary: &str| {
-            let spec = self.spec(binary, index);
-            let new = writers[index].restart_agent(self.agents.remove(index), spec);
-            self.agents.insert(index, new);
-            wait_for_agreement(&self.agents);
-            let leader = settle(&self.agents);
-            wait_for_progress(&writers);
-            leader
-        };
-        // In this order, each version leads the other, and the released leader hands over to a
-        // current one.
-        restart((leader + 1) % NAMES.len(), WEFT);
-        restart((leader + 2) % NAMES.len(), WEFT);
-        let successor = restart(leader, WEFT);
-        restart(successor, &released());
-        assert_nothing_lost(writers, &self.agents);
-    }
-}
 
 fn post(agent: &Agent, path: &str, body: &Value) -> Value {
     let response = agent.request("POST", path, &body.to_string()).expect("the request succeeds");
@@ -81,34 +21,6 @@ fn post(agent: &Agent, path: &str, body: &Value) -> Value {
 #[ignore = "needs a build of the released version; run scripts/compat.sh"]
 fn rolling_upgrade_of_sidecars_loses_no_acknowledged_write() {
     Fleet::start_released(|spec, _| spec).upgrade_and_roll_back(|_| "log", wait_for_leader);
-}
-
-#[test]
-#[ignore = "needs a build of the released version; run scripts/compat.sh"]
-fn streams_and_large_values_are_refused_in_the_name_of_the_released_agent() {
-    let (old, new) = ((released(), "old"), (WEFT.to_owned(), "new"));
-    for (order, current) in [([&old, &new], 1), ([&new, &old], 0)] {
-        let address = ports::reserve();
-        let [first, second] = order.map(|(binary, name)| {
-            spec(binary, name, &["--resp=127.0.0.1:0", "--failure-detector=wan"])
-        });
-        let mut agents = vec![Agent::start(first.with("--bind", address))];
-        wait_for_leader(&agents);
-        agents.push(Agent::start(second.with("--seed", address)));
-        wait_for_leader(&agents);
-        let (mut client, long) = (connect(&agents[current]), "x".repeat(70_000));
-        for command in [
-            "XADD stream * field value",
-            "EVAL redis.call('XADD','stream','*','field','value') 0",
-            "SETRANGE string 2000000 x",
-            &format!("ZADD zset 1 {long}"),
-            &format!("PUBLISH channel {long}"),
-        ] {
-            let error = query::<()>(&mut client, command).unwrap_err().to_string();
-            assert!(error.contains("the agent old runs an earlier release"), "{error}");
-        }
-        assert_eq!(run::<u32>(&mut client, "DBSIZE"), 0);
-    }
 }
 
 #[test]
@@ -125,6 +37,7 @@ fn rolling_upgrade_of_sidecars_with_snapshots_loses_no_acknowledged_write() {
 #[cfg(feature = "strong")]
 #[ignore = "needs a build of the released version; run scripts/compat.sh"]
 fn rolling_upgrade_of_voters_keeps_acknowledged_writes_and_locks() {
+    use super::fleet::NAMES;
     use crate::loopback::strong::group_status;
 
     // Returns the index of the leader and the IDs of the voters, once the group is healthy.

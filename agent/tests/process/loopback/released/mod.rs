@@ -2,10 +2,14 @@
 //!
 //! The fixtures are in `tests/compat`. Some need every default feature of the agent.
 
+mod gateway;
 #[cfg(feature = "strong")]
 mod outputs;
+pub(super) mod redis_contents;
 mod redis_server;
 mod replicas;
+#[cfg(feature = "brokers")]
+mod sink_state;
 #[cfg(feature = "brokers")]
 mod sinks;
 #[cfg(feature = "strong")]
@@ -13,7 +17,7 @@ mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -27,21 +31,26 @@ const RELEASES: &[&str] = &[
     "b31bfee",
     #[cfg(all(feature = "brokers", feature = "strong"))]
     "fc357ba",
+    #[cfg(all(feature = "brokers", feature = "strong"))]
+    "03dc0ac",
 ];
+/// The releases with a Redis server and strong mode.
+const SINCE_FC357BA: &[&str] = &["fc357ba", "03dc0ac"];
 
 fn fixture(release: &str, name: &str) -> String {
     fs::read_to_string(Path::new(FIXTURES).join(release).join(name)).expect("the fixture exists")
 }
 
-/// Returns the distinct lines of a fixture in all releases.
-fn released_lines(name: &str) -> BTreeSet<String> {
-    let text: String = RELEASES.iter().map(|release| fixture(release, name)).collect();
-    text.lines().map(str::to_owned).collect()
+/// Returns the distinct lines of a fixture in these releases, in their order.
+fn released_lines(releases: &[&str], name: &str) -> Vec<String> {
+    let text: String = releases.iter().map(|release| fixture(release, name)).collect();
+    let mut seen = BTreeSet::new();
+    text.lines().filter(|&line| seen.insert(line)).map(str::to_owned).collect()
 }
 
-/// Returns what `fc357ba` responded when it wrote its files.
-fn recorded() -> serde_json::Value {
-    serde_json::from_str(&fixture("fc357ba", "recorded.json")).expect("JSON")
+/// Returns what a release responded when it wrote its files.
+fn recorded(release: &str) -> serde_json::Value {
+    serde_json::from_str(&fixture(release, "recorded.json")).expect("JSON")
 }
 
 /// Copies the files of a release, with the permissions that secrets need.
@@ -52,21 +61,32 @@ fn copy_of(release: &str) -> TempDir {
     directory
 }
 
+/// Unpacks `NAME.tar.gz` in a copy of a release's files, and returns the new directory.
+fn unpack(copy: &TempDir, name: &str) -> PathBuf {
+    run_in(copy, "tar", &["-xzf", &format!("{name}.tar.gz")]);
+    copy.path().join(name)
+}
+
 fn run_in(directory: &TempDir, program: &str, args: &[&str]) {
     let output = Command::new(program).args(args).current_dir(directory).output();
     assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{program}: {output:?}");
 }
 
-/// Moves an agent into the mesh that wrote the files of `fc357ba`.
-fn in_released_mesh(spec: AgentSpec) -> AgentSpec {
-    let separate = ("WEFT_SEPARATE_REGIONS".to_owned(), "true".to_owned());
-    spec.with("--cluster", "shop").with("--region", "eu").env([separate])
+/// Moves an agent into the mesh that wrote the files of a release.
+fn in_mesh_of(release: &str, spec: AgentSpec) -> AgentSpec {
+    let spec = spec.with("--cluster", "shop");
+    if release == "fc357ba" { in_region_eu(spec) } else { spec }
 }
 
-/// Starts an agent on the snapshots in a copy of the files of `fc357ba`, and waits until it is ready.
-fn restore(spec: AgentSpec, copy: &TempDir) -> Agent {
-    let snapshots = copy.path().join("replicated-dir");
-    let agent = Agent::start(in_released_mesh(spec).with("--replicated-dir", snapshots.display()));
+fn in_region_eu(spec: AgentSpec) -> AgentSpec {
+    let separate = ("WEFT_SEPARATE_REGIONS".to_owned(), "true".to_owned());
+    spec.with("--region", "eu").env([separate])
+}
+
+/// Starts an agent on a copy of a release's `replicated-dir`, and waits until it is ready.
+fn restore(release: &str, spec: AgentSpec, directory: &Path) -> Agent {
+    let spec = in_mesh_of(release, spec).with("--replicated-dir", directory.display());
+    let agent = Agent::start(spec);
     wait_until("the agent is ready", TIMEOUT, || agent.get("/readyz").is_ok());
     agent
 }
@@ -102,7 +122,7 @@ fn released_commands_and_flags_are_accepted() {
         rows.flat_map(|row| row.split_whitespace().take(2))
             .any(|word| word.trim_end_matches(',') == flag.trim())
     };
-    let mut missing = released_lines("commands.txt");
+    let mut missing = released_lines(RELEASES, "commands.txt");
     missing.retain(|line| !is_in_help(line) && !is_known(line));
     assert!(missing.is_empty(), "{missing:?}");
 }
@@ -189,7 +209,7 @@ fn released_routes_and_query_parameters_exist() {
     };
     let is_missing = |error: &str| error.contains(": 404: ") || error.contains(": 405: ");
     assert!(is_missing(&error("GET", "/v1/none")) && is_missing(&error("POST", "/v1/status")));
-    for line in &released_lines("routes.txt") {
+    for line in &released_lines(RELEASES, "routes.txt") {
         let words: Vec<_> = line.split(' ').collect();
         let rejection = error(words[0], &format!("{}?unknown=1", words[1]));
         assert!(!is_missing(&rejection), "{rejection}");

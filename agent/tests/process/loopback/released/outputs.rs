@@ -1,20 +1,30 @@
-//! JSON that the command line composes itself keeps the fields of `fc357ba`. The other commands
+//! JSON that the command line composes itself keeps the fields of each release. The other commands
 //! print documents of the HTTP API.
 
 use std::process::Stdio;
 
 use serde_json::{Deserializer, Value};
+use weft_test_support::ports;
 
-use super::fixture;
+use super::{SINCE_FC357BA, released_lines};
 use crate::agents::{Agent, signal};
+use crate::loopback::resp::wait_for_leader;
 use crate::loopback::strong::{voter, wait_until_healthy};
+use crate::support::loopback_agent;
 
 #[test]
 fn released_output_fields_are_printed() {
     let dir = tempfile::tempdir().unwrap();
-    let agent = Agent::start(voter("a", "a", dir.path()));
+    let (resp, server) = (ports::reserve(), ports::reserve());
+    let agent = Agent::start(voter("a", "a", dir.path()).with("--resp", resp));
     wait_until_healthy(&agent);
-    for line in fixture("fc357ba", "outputs.txt").lines() {
+    // An agent of another mesh stands in for a Redis server.
+    let other = Agent::start(loopback_agent("redis").with("--resp", server));
+    for agent in [&agent, &other] {
+        wait_for_leader(std::slice::from_ref(agent));
+    }
+    for line in released_lines(SINCE_FC357BA, "outputs.txt") {
+        let line = line.replace("RESP", &resp.to_string()).replace("SERVER", &server.to_string());
         let (args, pointers) = line.split_once(": ").unwrap();
         let mut command = agent.client();
         command.args(args.split(' ')).arg("--output=json").current_dir(&dir);

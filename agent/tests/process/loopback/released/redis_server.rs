@@ -1,15 +1,17 @@
-//! The Redis commands, databases and users file of `fc357ba` still work.
+//! The Redis commands, databases, `DUMP` payloads and users file of each release still work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use redis::{Commands as _, Connection};
 
-use super::{copy_of, fixture, restore};
-use crate::loopback::resp::{connect, query, run};
+use super::redis_contents::{assert_contents, describe};
+use super::{SINCE_FC357BA, copy_of, recorded, released_lines, restore, unpack};
+use crate::agents::Agent;
+use crate::loopback::resp::{connect, query, run, wait_for_leader};
 use crate::support::loopback_agent;
 
-/// Asserts that the selected database has the keys that the fixtures' README lists.
-pub(super) fn assert_released_keys(redis: &mut Connection) {
+/// Asserts that the selected database has the keys that the README of `fc357ba` lists.
+pub(super) fn assert_keys_of_fc357ba(redis: &mut Connection) {
     let long = Vec::from_iter((0..300).map(|number| number.to_string())).join(",");
     for (command, expected) in [
         ("MGET string empty counter float expiring persisted", "Grüße 東京,,42,1.5,v,v"),
@@ -43,10 +45,10 @@ fn released_redis_databases_and_users_are_loaded() {
         .with("--resp", "127.0.0.1:0")
         .with("--resp-database", "2=profiles:json")
         .with("--resp-users", copy.path().join("users.acl").display());
-    let agent = restore(spec, &copy);
+    let agent = restore("fc357ba", spec, &copy.path().join("replicated-dir"));
     let redis = &mut connect(&agent);
     run::<()>(redis, "AUTH example-default");
-    assert_released_keys(redis);
+    assert_keys_of_fc357ba(redis);
     for (database, key, value) in [(15, "last", "database 15"), (2, "ann", r#"{"age":36}"#)] {
         run::<()>(redis, &format!("SELECT {database}"));
         assert_eq!(run::<String>(redis, &format!("GET {key}")), value);
@@ -69,7 +71,11 @@ fn released_redis_databases_and_users_are_loaded() {
 #[test]
 fn released_redis_commands_parameters_and_info_fields_exist() {
     let copy = copy_of("fc357ba");
-    let agent = restore(loopback_agent("a").with("--resp", "127.0.0.1:0"), &copy);
+    let agent = restore(
+        "fc357ba",
+        loopback_agent("a").with("--resp", "127.0.0.1:0"),
+        &copy.path().join("replicated-dir"),
+    );
     let redis = &mut connect(&agent);
     let commands: Vec<String> = run(redis, "COMMAND LIST");
     let parameters: BTreeMap<String, String> = run(redis, "CONFIG GET *");
@@ -79,6 +85,34 @@ fn released_redis_commands_parameters_and_info_fields_exist() {
     let mut current = BTreeSet::from_iter(commands.iter().map(|name| format!("command {name}")));
     current.extend(parameters.keys().map(|name| format!("config {name}")));
     current.extend(fields.map(|(name, _)| format!("info {name}")));
-    let released = fixture("fc357ba", "redis-names.txt");
-    assert_eq!(Vec::from_iter(released.lines().filter(|&name| !current.contains(name))), [""; 0]);
+    let mut missing = released_lines(SINCE_FC357BA, "redis-names.txt");
+    missing.retain(|name| !current.contains(name));
+    assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
+fn released_packed_collections_streams_and_large_values_are_loaded() {
+    let (copy, recorded) = (copy_of("03dc0ac"), recorded("03dc0ac"));
+    for name in ["stopped", "appended"] {
+        let spec = loopback_agent("a").with("--resp", "127.0.0.1:0");
+        let agent = restore("03dc0ac", spec, &unpack(&copy, name));
+        let redis = &mut connect(&agent);
+        assert_contents(redis, &recorded[name]);
+        for database in 1..16 {
+            run::<()>(redis, &format!("SELECT {database}"));
+            assert_eq!(run::<u32>(redis, "DBSIZE"), 0, "{name}: database {database}");
+        }
+    }
+}
+
+#[test]
+fn released_dump_payloads_are_restored() {
+    let agents = [Agent::start(loopback_agent("a").with("--resp", "127.0.0.1:0"))];
+    wait_for_leader(&agents);
+    let (redis, recorded) = (&mut connect(&agents[0]), recorded("03dc0ac"));
+    for (key, payload) in recorded["dump"].as_object().unwrap() {
+        let payload = hex::decode(payload.as_str().unwrap()).unwrap();
+        redis::cmd("RESTORE").arg(key).arg(0).arg(payload).exec(redis).unwrap();
+        assert_eq!(describe(redis, key), recorded["stopped"][key], "{key}");
+    }
 }
