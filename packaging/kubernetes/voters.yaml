@@ -81,7 +81,7 @@ spec:
       containers:
         - name: weft
           # Push the image to your registry and name it here; see docs/operations/install.md.
-          image: weft:0.1.1
+          image: weft:0.1.2
           args: ["agent"]
           env:
             - name: POD_IP

@@ -60,3 +60,27 @@ fn agents_join_under_an_emulator() {
         wait_for_agreement(&[a, b]);
     }
 }
+
+#[test]
+#[ignore = "run as a child process by another test"]
+fn program_with_a_cache() {
+    let mesh = pollster::block_on(weft::Mesh::standalone("shop").start()).unwrap();
+    let builder = mesh.cache_builder::<u32>("users");
+    let users = builder.time_to_live(std::time::Duration::from_secs(3_600)).build().unwrap();
+    assert!(users.reserve("ann").fill(36));
+    assert_eq!(users.get("ann"), Some(36));
+}
+
+/// Valgrind unmaps the vDSO, which clocks use, but the kernel still reports its address.
+#[test]
+#[ignore = "needs valgrind"]
+fn cache_works_under_valgrind() {
+    let output = std::process::Command::new("valgrind")
+        .arg("--tool=none")
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", "--ignored", "loopback::portability::program_with_a_cache"])
+        .output()
+        .expect("scripts/install-tools.sh installs valgrind");
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
+}
