@@ -53,7 +53,9 @@ test("packed package installs alone, type-checks and runs", () => {
   }
   const tsc = join(PACKAGE, "node_modules/.bin/tsc");
   run(tsc, "--strict", "--module", "nodenext", "main.ts", ...RELEASES.map((name) => `${name}.ts`));
-  for (const name of RELEASES) run("node", `${name}.js`);
+  for (const name of RELEASES) {
+    run("node", `${name}.js`);
+  }
   // Node.js has no IndexedDB.
   expect(run("node", "main.js")).toBe("Ann memory function function");
 });

@@ -240,6 +240,10 @@ def use_value(syntax: Syntax, path: str, item: Json, outer: list[Json]) -> Itera
                 arguments.append(f"{name}: {syntax.type(type_)}")
                 inputs.append(name)
             except UnnameableError as error:
+                if "impl_trait" in type_:
+                    # The compiler could infer no type for a placeholder.
+                    print(f"skipped {path}: cannot name {error}", file=sys.stderr)
+                    return
                 print(f"skipped an argument of {path}: cannot name {error}", file=sys.stderr)
                 inputs.append("panic!()")
         if "'" in syntax.this and not any(syntax.this in it for it in arguments):

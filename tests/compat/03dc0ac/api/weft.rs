@@ -890,7 +890,6 @@ const _: () = { fn f(a: &mut weft::sim::Sim, b: weft::mesh::FailureDetector, c: 
 const _: () = { fn f(a: &mut weft::sim::Sim, b: weft::sim::PeerAt, c: Duration) { <weft::sim::Sim>::confirm_broker(a, b, c); } };
 const _: () = { fn f(a: &mut weft::sim::Sim, b: weft::sim::PeerAt) { <weft::sim::Sim>::stop_relaying(a, b); } };
 const _: () = { fn f(a: &mut weft::sim::Sim, b: weft::sim::PeerAt, c: usize) { <weft::sim::Sim>::set_min_members(a, b, c); } };
-const _: () = { fn f(a: &mut weft::sim::Sim, b: weft::sim::PeerAt) { <weft::sim::Sim>::teach(a, b, panic!()); } };
 const _: () = { fn f(a: &weft::sim::Sim, b: weft::sim::PeerAt) { let _: &_ = <weft::sim::Sim>::node(a, b); } };
 const _: () = { fn f(a: &weft::sim::Sim, b: weft::sim::PeerAt) { let _: _ = <weft::sim::Sim>::clock_at(a, b); } };
 const _: () = { fn f(a: &weft::sim::Sim, b: usize) { let _: u64 = <weft::sim::Sim>::bytes_of(a, b); } };

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::io::Write as _;
-use std::process::{Command, Stdio};
 
 use redis::Connection;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use crate::loopback::resp::run;
 
@@ -92,13 +91,7 @@ fn latin1(bytes: &[u8]) -> String {
 }
 
 fn digest(value: &Value) -> String {
-    let mut command = Command::new("sha256sum");
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("run sha256sum");
-    let text = python_json(value);
-    child.stdin.take().expect("a pipe").write_all(text.as_bytes()).expect("write to sha256sum");
-    let output = child.wait_with_output().expect("wait for sha256sum");
-    format!("sha256 {}", latin1(&output.stdout[..64]))
+    format!("sha256 {}", hex::encode(Sha256::digest(python_json(value))))
 }
 
 /// Formats like Python's `json.dumps`, whose output the recorded digests cover.

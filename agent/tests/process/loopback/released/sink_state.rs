@@ -32,8 +32,11 @@ fn candidate(copy: &TempDir, targets: [SocketAddr; 2]) -> AgentSpec {
 
 /// Starts an HTTP server that accepts every request, and reports its path.
 fn http_target() -> (SocketAddr, mpsc::Receiver<String>) {
+    /// Far more than the fixtures contain.
+    const REQUESTS_MAX: usize = 1_000;
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let (address, (sender, paths)) = (listener.local_addr().expect("an address"), mpsc::channel());
+    let (address, (sender, paths)) =
+        (listener.local_addr().expect("an address"), mpsc::sync_channel(REQUESTS_MAX));
     thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
