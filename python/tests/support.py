@@ -72,9 +72,9 @@ def reserve_ports(count=1):
     """Returns the first of `count` loopback ports that are free, and reserved until exit."""
     found = 0
     for port in PORTS:
-        lock = socket.socket(socket.AF_UNIX)
+        lock = socket.socket(type=socket.SOCK_DGRAM)
         try:
-            lock.bind(f"\0weft-test-port/{port}")
+            lock.bind(("127.0.0.1", port - len(PORTS)))
             for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
                 with socket.socket(type=kind) as probe:
                     probe.bind(("127.0.0.1", port))

@@ -34,9 +34,9 @@ def eventually(read, expected=True, timeout_s=TIMEOUT_S):
 def reserve_port():
     """Returns a loopback port that is free for TCP and UDP, and reserved until exit."""
     for port in PORTS:
-        lock = socket.socket(socket.AF_UNIX)
+        lock = socket.socket(type=socket.SOCK_DGRAM)
         try:
-            lock.bind(f"\0weft-test-port/{port}")
+            lock.bind(("127.0.0.1", port - len(PORTS)))
             for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
                 with socket.socket(type=kind) as probe:
                     probe.bind(("127.0.0.1", port))
