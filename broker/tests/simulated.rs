@@ -163,6 +163,7 @@ fn gap_and_lag_survive_the_candidate_that_saw_them() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn gap_is_reported_until_any_candidate_dismisses_it() {
     let (mut sim, target) = (Sim::new(1), Troubled::default());
     let [(first, a), (_, b)] = ["a", "b"].map(|name| start_candidate(&mut sim, name, &target));

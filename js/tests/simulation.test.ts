@@ -5,7 +5,16 @@ import { afterEach, expect, test, vi } from "vitest";
 import type * as State from "../src/state.js";
 import { simulate } from "./support/simulation.js";
 
-const SEEDS = Number(process.env.SEEDS ?? 40);
+/** The seeds that `TEST_SEEDS` selects, as in tests/support/seeds.rs. */
+function seeds(): number[] {
+  const setting = process.env.TEST_SEEDS?.trim() ?? "";
+  const bounds = /^(\d+)\.\.(\d+)$/.exec(["", "all"].includes(setting) ? "0..40" : setting);
+  const [start, end] = [Number(bounds?.[1]), Number(bounds?.[2])];
+  if (!(start < end)) {
+    throw new Error(`invalid TEST_SEEDS "${setting}": use "all", or a range such as 17..18`);
+  }
+  return Array.from({ length: end - start }, (_, index) => start + index);
+}
 
 const injected = vi.hoisted(() => ({ bug: "" }));
 afterEach(() => void (injected.bug = ""));
@@ -24,16 +33,13 @@ vi.mock("../src/state.js", async (original) => {
   return { ...real, ...faulty };
 });
 
-test.each([...Array(SEEDS).keys()])("seed %i breaks no rule", async (seed) => {
+test.each(seeds())("seed %i breaks no rule", async (seed) => {
   expect(await simulate(seed)).toEqual([]);
 });
 
-test.each([...Array(SEEDS).keys()])(
-  "seed %i breaks no rule despite storage errors",
-  async (seed) => {
-    expect(await simulate(seed, { breaksStorage: true })).toEqual([]);
-  },
-);
+test.each(seeds())("seed %i breaks no rule despite storage errors", async (seed) => {
+  expect(await simulate(seed, { breaksStorage: true })).toEqual([]);
+});
 
 test.each([
   ["tags", "an outdated value was fresh"],

@@ -84,6 +84,7 @@ impl Fleet {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 async fn departed_peers_are_neither_contacted_nor_passed_on() {
     let fresh = Fleet::aged(0, 1, true).await.join_traffic().await;
     for (pods, names) in [(5_000, 5_000), (300, 1)] {

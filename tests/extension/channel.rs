@@ -4,12 +4,13 @@ use std::task::Waker;
 
 use weft::extension::{After, Event, MESSAGE_BYTES_MAX};
 use weft::sim::{Draw, StartOptions};
+use weft_test_support::seeds::{long_sweep, sweep};
 
 use crate::world::{MILLISECOND, NAME, SECOND, World, degrade, noise};
 
 #[test]
 fn messages_arrive_in_order_exactly_once_at_20_percent_loss() {
-    for seed in 0..3 {
+    for seed in sweep(0..3) {
         let (mut world, mut draw) = (World::new(seed, 2), Draw::new(seed));
         degrade(&mut world.sim, 0.2);
         let mut sent = [Vec::new(), Vec::new()];
@@ -35,8 +36,9 @@ fn messages_arrive_in_order_exactly_once_at_20_percent_loss() {
 /// every event. A receiver must get counters 0, 1, 2 and so on between two events of its own.
 #[test]
 fn every_loss_is_reported_on_both_sides() {
-    let mut interruptions = 0;
-    for seed in 0..6 {
+    const SEEDS: std::ops::Range<u64> = 0..6;
+    let (seeds, mut interruptions) = (long_sweep(0..2, SEEDS), 0);
+    for seed in seeds.clone() {
         let (mut world, mut draw) = (World::new(seed, 2), Draw::new(seed));
         degrade(&mut world.sim, 0.1);
         let mut next = [(0, 0_u32); 2];
@@ -71,7 +73,7 @@ fn every_loss_is_reported_on_both_sides() {
             interruptions += service.events.len() - 1;
         }
     }
-    assert!(interruptions > 10, "only {interruptions} interruptions");
+    assert!(interruptions > 10 || seeds != SEEDS, "only {interruptions} interruptions");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use weft::extension::{ChangeKind, SetOptions, WriteBatch};
 use weft::sim::{Draw, StartOptions};
+use weft_test_support::seeds::long_sweep;
 
 use crate::world::{Index, MILLISECOND, NAMESPACES, SECOND, World, degrade, noise, set};
 
@@ -35,7 +36,7 @@ fn values(index: &Index) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 #[test]
 fn index_equals_replica_through_loss_partitions_and_restarts() {
-    for seed in 0..4 {
+    for seed in long_sweep(0..2, 0..4) {
         // A short log leaves some repairs to anti-entropy.
         let mut world = World::with_log_age(seed, 3, Some(SECOND));
         let mut draw = Draw::new(seed);

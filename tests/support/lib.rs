@@ -6,6 +6,7 @@ pub mod admin_socket;
 pub mod certificates;
 pub mod ports;
 pub mod proxy;
+pub mod seeds;
 pub mod servers;
 
 use std::time::{Duration, Instant};

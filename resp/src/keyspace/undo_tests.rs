@@ -1,5 +1,7 @@
 //! A rollback after random commands restores everything that clients and replicas can observe.
 
+use weft_test_support::seeds::long_sweep;
+
 use super::{Keyspace, Packing};
 use crate::command::testing::Session;
 
@@ -56,7 +58,7 @@ fn describe(keys: &Keyspace) -> Vec<String> {
 
 #[test]
 fn rollback_restores_the_state_after_random_commands() {
-    for seed in 0..20 {
+    for seed in long_sweep(0..2, 0..20) {
         let (mut session, mut rng) = (Session::new(), fastrand::Rng::with_seed(seed));
         session.keys.events = "KEA".parse().expect("valid classes");
         // Large collections remove elements differently.

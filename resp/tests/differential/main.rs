@@ -4,7 +4,7 @@
 //! Weft agents. The replies must agree. So must the keyspace events and the final contents, both as
 //! seen through the other agent. The seed also selects the protocol and the agent.
 //!
-//! `WEFT_DIFFERENTIAL_SEEDS=1000..5000` selects other seeds than the default ones.
+//! `TEST_SEEDS=1000..5000` selects other seeds than the default ones.
 
 mod client;
 #[path = "../common/mod.rs"]
@@ -21,6 +21,8 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::ops::Range;
+
+use weft_test_support::seeds::sweep;
 
 use client::{Client, Value};
 use compare::Comparer;
@@ -47,7 +49,7 @@ fn check_seeds(
     default: Range<u64>,
     run: fn(&Servers, u64, &mut String) -> Outcome,
 ) {
-    let failed: Vec<u64> = seeds(default)
+    let failed: Vec<u64> = sweep(default)
         .filter(|&seed| {
             let mut transcript = String::new();
             let outcome = run(servers, seed, &mut transcript);
@@ -56,12 +58,6 @@ fn check_seeds(
         .take(FAILURES_MAX)
         .collect();
     assert!(failed.is_empty(), "Weft differs from Redis with the seeds {failed:?}");
-}
-
-fn seeds(default: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var("WEFT_DIFFERENTIAL_SEEDS") else { return default };
-    let range = text.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));
-    range.filter(|range| !range.is_empty()).expect("WEFT_DIFFERENTIAL_SEEDS is a range like 0..500")
 }
 
 fn run(servers: &Servers, seed: u64, transcript: &mut String) -> Outcome {

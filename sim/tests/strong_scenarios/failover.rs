@@ -2,12 +2,13 @@
 
 use weft::sim::Sim;
 use weft::sim::strong::play;
+use weft_test_support::seeds::sweep;
 
 use crate::cluster::{BUG, Cluster, NAMES, ms, secs};
 
 #[test]
 fn writes_resume_within_three_seconds_of_killing_the_leader() {
-    for seed in 1..=10 {
+    for seed in sweep(1..11) {
         let mut cluster = Cluster::unformed(seed, 3, 1).formed();
         cluster.put(3, 1).unwrap();
         cluster.crash(cluster.leader());
@@ -46,7 +47,7 @@ pub(crate) fn returning_voter_does_not_depose_healthy_leader() {
 #[test]
 pub(crate) fn random_run_replays_exactly() {
     // A run with few elections can draw the same unseeded timeouts twice, so one is not enough.
-    for seed in 1..=5 {
+    for seed in sweep(1..6) {
         assert_eq!(play(seed, BUG.get()), play(seed, BUG.get()), "a run did not replay");
     }
 }

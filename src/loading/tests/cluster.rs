@@ -2,6 +2,8 @@
 
 use std::sync::Mutex;
 
+use weft_test_support::seeds::sweep;
+
 use super::*;
 use crate::runtime::Task;
 use crate::sim::{PeerAt, Sim};
@@ -96,7 +98,7 @@ fn once_per_cluster_finishes_slow_refreshes_and_multi_key_fetches() {
 
 #[test]
 fn once_per_cluster_takes_over_from_a_loader_that_dies_late() {
-    for seed in 1..4 {
+    for seed in sweep(1..4) {
         let mut cluster = Cluster::new(seed, SLOW, 1);
         let mut fetches = cluster.fetch_everywhere();
         cluster.sim.run_for(SLOW - SECOND / 2);

@@ -42,6 +42,7 @@ fn write_from_many_processes() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn pruned_clocks_claim_no_false_order_and_lose_no_write() {
     let outcome = write_from_many_processes();
     assert_eq!(outcome.findings, [""; 0]);

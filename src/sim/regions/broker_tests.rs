@@ -3,11 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use weft_test_support::seeds::long_sweep;
+
 use super::{BrokerFaults, PipeBug, Planted, Size, catch_panic, play_over_broker};
 
 #[test]
 fn regions_converge_over_a_faulty_broker() {
-    for seed in 0..4 {
+    for seed in long_sweep(0..2, 0..4) {
         let findings = play_over_broker(seed, Planted::NONE, None, Size::Small);
         assert!(findings.is_empty(), "seed {seed}: {findings:#?}");
     }

@@ -195,6 +195,7 @@ fn clock_far_ahead_does_not_stop_merged_writes_after_restore() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn extended_contributions_survive_their_expiry_in_another_region() {
     for (log_age, is_gateway_behind) in [(None, false), (None, true), (Some(SECOND), false)] {
         let mut world =

@@ -53,11 +53,13 @@ pub fn play(seed: u64, bug: Option<RestartBug>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use weft_test_support::seeds::sweep;
+
     use super::*;
 
     #[test]
     fn one_troubled_replica_harms_no_other() {
-        for seed in 1..=3 {
+        for seed in sweep(1..4) {
             assert_eq!(play(seed, None), [""; 0], "seed {seed}");
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use weft_proto::event::FlushReason;
 use weft_proto::limits::AWAY_MAX;
 use weft_proto::member::MemberEvent;
+use weft_test_support::seeds::long_sweep;
 
 use crate::broker::confirm_probe;
 use crate::cache::Cache;
@@ -162,7 +163,7 @@ fn play_outages(seed: u64, confirms: bool) -> (usize, usize) {
 
 #[test]
 fn outage_causes_no_stale_hit_and_no_verdict() {
-    for seed in 0..12 {
+    for seed in long_sweep(0..2, 0..12) {
         assert_eq!(play_outages(seed, true), (0, 0), "seed {seed}");
     }
 }
@@ -175,7 +176,7 @@ fn checker_catches_failure_detection_during_an_outage() {
 
 #[test]
 fn disconnected_peer_misses_and_rejoins_while_the_others_continue() {
-    for seed in 0..4 {
+    for seed in long_sweep(0..2, 0..4) {
         let mut model = Model::new(seed, true);
         model.writers.retain(|writer| *writer != 0);
         model.run_for(2 * SECOND);
@@ -257,7 +258,7 @@ fn play_slow_broker(seed: u64, ignores_latency: bool) -> (usize, usize, bool) {
 
 #[test]
 fn slow_broker_causes_no_wrong_verdict_and_hides_no_crash() {
-    for seed in 0..4 {
+    for seed in long_sweep(0..2, 0..4) {
         assert_eq!(play_slow_broker(seed, false), (0, 0, true), "seed {seed}");
     }
     assert_ne!(play_slow_broker(0, true), (0, 0, true));

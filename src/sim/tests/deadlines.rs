@@ -157,6 +157,7 @@ fn miss_extension(outage: Duration, log_age: Option<Duration>, has_bug: bool) ->
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn checker_catches_unverified_deadlines() {
     let plans = (1..100).map(Plan::new).filter(|plan| plan.holds && plan.has(FaultKind::Split));
     let is_caught = |plan| {

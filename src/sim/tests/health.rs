@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use weft_test_support::seeds::long_sweep;
 
 use crate::sim::{PeerAt, Sim};
 use crate::{Finding, Health, Mesh, MeshBuilder, Raw, Severity};
@@ -168,13 +169,13 @@ mod strong {
 
     #[test]
     fn rolling_deployment_is_never_unhealthy() {
-        for seed in 0..8 {
+        for seed in long_sweep(5..7, 0..8) {
             let (mut sim, mut peers, _) = fleet(seed, voter);
             let open = |sim: &mut Sim, peer| sim.replicated(peer, "carts", 1 << 20);
             let mut replicas = peers.map(|peer| open(&mut sim, peer));
             sim.links_mut().loss = 0.02;
             for index in [0, 1, 2, 2, 0, 1] {
-                [Sim::leave, Sim::crash][usize::from(seed >= 6)](&mut sim, peers[index]);
+                [Sim::leave, Sim::crash][usize::from(seed % 8 >= 6)](&mut sim, peers[index]);
                 let others = [1, 2].map(|step| peers[(index + step) % 3]);
                 watch(&mut sim, &others, 4 + 3 * (seed % 3));
                 peers[index] = sim.start_mesh(voter(NAMES[index]).min_members(2));

@@ -35,28 +35,33 @@ mod watch;
 
 use std::time::Duration;
 
+use weft_test_support::seeds::{long_sweep, sweep};
+
 use super::campaign::{self, Seeds};
 use super::random_run::Plan;
 use super::{Sim, scale};
 
 #[test]
 fn fixed_seeds_satisfy_all_invariants() {
-    const RUNS: u64 = 4;
     // One of these seeds restores a snapshot.
-    let seeds = Seeds { from: 12, count: RUNS, most: None, threads: 1, until_failure: false };
+    const SEEDS: std::ops::Range<u64> = 12..16;
+    let range = long_sweep(12..14, SEEDS);
+    let runs = range.end - range.start;
+    let seeds =
+        Seeds { from: range.start, count: runs, most: None, threads: 1, until_failure: false };
     let results = campaign::run(&seeds, None, |_| {});
     assert_eq!(results.failed, []);
-    assert_eq!((results.runs, results.lost, results.stale_fills), (RUNS, 0, 0));
-    assert!(results.restored > 0, "nothing was restored");
+    assert_eq!((results.runs, results.lost, results.stale_fills), (runs, 0, 0));
+    assert!(results.restored > 0 || range != SEEDS, "nothing was restored");
     assert_eq!((results.bound_violations, results.tokens_broken), (0, 0));
     assert!(results.horizon_lag_p99() < Duration::from_secs(1), "{:?}", results.horizon_lag_p99());
-    assert!(results.published >= RUNS * 1_000);
-    assert!(results.virtual_time >= RUNS as u32 * Duration::from_secs(30));
+    assert!(results.published >= runs * 1_000);
+    assert!(results.virtual_time >= runs as u32 * Duration::from_secs(30));
 }
 
 #[test]
 fn fixed_causal_seeds_satisfy_all_invariants() {
-    for seed in 1..=2 {
+    for seed in sweep(1..3) {
         let findings = super::random_run::play_causal(seed, None).findings;
         assert!(findings.is_empty(), "seed {seed}: {findings:#?}");
     }
@@ -65,7 +70,7 @@ fn fixed_causal_seeds_satisfy_all_invariants() {
 #[cfg(feature = "linearizability")]
 #[test]
 fn fixed_strong_seeds_satisfy_all_invariants() {
-    for seed in 1..=2 {
+    for seed in sweep(1..3) {
         let findings = super::strong::play(seed, None).findings;
         assert!(findings.is_empty(), "seed {seed}: {findings:#?}");
     }
@@ -75,7 +80,7 @@ fn fixed_strong_seeds_satisfy_all_invariants() {
 #[test]
 fn fixed_region_seeds_satisfy_all_invariants() {
     use super::regions::{Planted, Size, play};
-    for seed in 1..=4 {
+    for seed in long_sweep(1..3, 1..5) {
         let findings = play(seed, Planted::NONE, Size::Small);
         assert!(findings.is_empty(), "seed {seed}: {findings:#?}");
     }
@@ -90,7 +95,7 @@ fn seed_replays_identically() {
 
 #[test]
 fn plans_meet_minimum_peers_records_and_fault_kinds() {
-    for seed in 0..1_000 {
+    for seed in sweep(0..1_000) {
         let plan = Plan::new(seed);
         assert!(plan.peers >= 5 && plan.records >= 1_000 && plan.kinds().len() >= 3, "{plan:?}");
     }

@@ -7,6 +7,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use weft_test_support::seeds::sweep;
+
 use super::departed_writers::{finding_codes, save};
 use super::replicated::{get, set, write};
 use crate::bugs::Bug;
@@ -117,7 +119,7 @@ fn wrong_keys(seed: u64, bug: Option<Bug>) -> BTreeSet<usize> {
 
 #[test]
 fn random_churn_bounds_the_context_and_neither_revives_nor_loses_values() {
-    (0..2).for_each(|seed| assert_eq!(wrong_keys(seed, None), BTreeSet::new(), "seed {seed}"));
+    sweep(0..2).for_each(|seed| assert_eq!(wrong_keys(seed, None), BTreeSet::new(), "seed {seed}"));
 }
 
 #[test]

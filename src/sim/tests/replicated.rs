@@ -140,6 +140,7 @@ fn partition_preserves_deletes_and_writes_of_both_sides() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn day_long_partition_neither_resurrects_nor_loses_values() {
     let (mut sim, peers, replicas) = replicated_mesh(["a", "b"]);
     set(&mut sim, peers[0], &replicas[0], "deleted", "old");
@@ -844,6 +845,7 @@ fn renamed_peer_leaves_its_contribution_to_the_new_owner_of_its_name() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn update_replaces_more_contributions_than_fit_in_one_record() {
     const CONTRIBUTIONS: usize = 1_100;
     let mut sim = Sim::new(1);

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use weft_test_support::seeds::sweep;
+
 use super::replicated::{lists, sorted, write};
 use crate::bugs::Bug;
 use crate::replicated::{Replicated, ReplicatedWrite};
@@ -78,7 +80,7 @@ fn wrong_items(seed: u64, ignores_resets: bool) -> Vec<u8> {
 
 #[test]
 fn random_deletions_remove_exactly_what_they_have_seen() {
-    (0..8).for_each(|seed| assert_eq!(wrong_items(seed, false), [0; 0], "seed {seed}"));
+    sweep(0..8).for_each(|seed| assert_eq!(wrong_items(seed, false), [0; 0], "seed {seed}"));
 }
 
 #[test]

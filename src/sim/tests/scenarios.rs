@@ -358,6 +358,7 @@ fn concurrent_writes_leave_older_value_in_no_cache() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn only_receiver_blocks_writer_once_per_pause() {
     let (mut sim, [a, b]) = mesh_with(11, ["a", "b"], |options| options.queue_records = 512);
     let users = sim.cache::<u32>(a, "users");

@@ -5,6 +5,8 @@ mod limits;
 mod target;
 mod world;
 
+use weft_test_support::seeds::long_sweep;
+
 use self::world::{Coverage, World};
 use super::bugs::Bug;
 
@@ -13,8 +15,12 @@ const SEEDS: u64 = 32;
 #[test]
 fn saved_cursor_never_covers_an_undelivered_record() {
     let mut coverage = Coverage::default();
-    for seed in 0..SEEDS {
+    let seeds = long_sweep(3..5, 0..SEEDS);
+    for seed in seeds.clone() {
         assert_eq!(World::new(seed, None, &mut coverage).run(), Ok(()), "seed {seed}");
+    }
+    if seeds != (0..SEEDS) {
+        return;
     }
     let Coverage { saves_with_two_active, crashes_in_flight, restarts_without_cursor, .. } =
         coverage;
@@ -30,7 +36,9 @@ fn saved_cursor_never_covers_an_undelivered_record() {
 #[test]
 fn crash_at_any_step_loses_nothing() {
     // The steps cover two saves of the cursor.
-    for (seed, step) in (0..4).flat_map(|seed| (0..20).map(move |step| (seed, step))) {
+    for (seed, step) in
+        long_sweep(0..1, 0..4).flat_map(|seed| (0..20).map(move |step| (seed, step)))
+    {
         let result = World::new(seed, None, &mut Coverage::default()).run_with_crash(step);
         assert_eq!(result, Ok(()), "seed {seed}, crash at step {step}");
     }
@@ -80,6 +88,7 @@ fn deliveries_to_a_deposed_server_are_repeated_or_reported() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn checker_catches_injected_bugs() {
     for (bug, finding) in [
         (Bug::SavesBeforeDelivery, "undelivered record"),

@@ -3,6 +3,7 @@
 use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, MaxSteps, Runner};
 use weft_proto::id::KeyHash;
+use weft_test_support::seeds::sweep;
 
 use crate::canary::{self, Canary};
 use weft_cache_interleaved::sync;
@@ -31,13 +32,20 @@ const STACK_BYTES: usize = 1 << 18;
 
 /// Runs a scenario under many schedules. The scenario must drop its store before it returns.
 pub(crate) fn explore(scenario: impl Fn() + Send + Sync + Clone + 'static) {
-    run(RandomScheduler::new_from_seed(SEED, RANDOM_ROUNDS), scenario.clone());
-    run(PctScheduler::new_from_seed(SEED, PCT_DEPTH, PCT_ROUNDS), scenario);
+    for seed in sweep(SEED..SEED + 1) {
+        run(RandomScheduler::new_from_seed(seed, RANDOM_ROUNDS), scenario.clone());
+        run(PctScheduler::new_from_seed(seed, PCT_DEPTH, PCT_ROUNDS), scenario.clone());
+    }
 }
 
 /// Like [`explore`], but with many more PCT schedules and no random ones.
 pub(crate) fn explore_long(scenario: impl Fn() + Send + Sync + Clone + 'static) {
-    run(PctScheduler::new_from_seed(SEED, PCT_DEPTH, LONG_MULTIPLIER * PCT_ROUNDS), scenario);
+    for seed in sweep(SEED..SEED + 1) {
+        run(
+            PctScheduler::new_from_seed(seed, PCT_DEPTH, LONG_MULTIPLIER * PCT_ROUNDS),
+            scenario.clone(),
+        );
+    }
 }
 
 fn run(scheduler: impl Scheduler + 'static, scenario: impl Fn() + Send + Sync + 'static) {

@@ -60,6 +60,7 @@ fn recovery_time(mut mesh: Mesh, failures: usize) -> Duration {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn mass_failure_is_detected_within_eight_seconds() {
     for (failures, peers) in [(8, 10), (15, 30), (24, 30), (97, 100)] {
         let time = |seed| {
@@ -130,6 +131,7 @@ fn minority_that_declared_the_others_down_rejoins_them() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn roll_calls_add_no_false_verdicts_under_packet_loss() {
     for (loss, bad_link) in [(200, 0), (400, 0), (600, 0), (0, 600), (0, 800), (0, 900)] {
         let [with, without] = [Detector::RollCalls, Detector::Sequential].map(|detector| {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use weft_test_support::seeds::{long_sweep, sweep};
+
 use super::mesh::{Mesh, ProcessState, secs};
 use crate::id::Boot;
 use crate::member::{MemberEvent, MemberState, Membership};
@@ -48,9 +50,9 @@ fn join_succeeds_when_seed_starts_last() {
 #[test]
 fn crash_is_detected_by_all_within_five_seconds() {
     let mut slowest = Duration::ZERO;
-    for seed in 0..60 {
+    for seed in sweep(0..60) {
         let mut mesh = Mesh::joined(5, seed);
-        mesh.run(Duration::from_millis(137 * seed));
+        mesh.run(Duration::from_millis(137 * (seed % 60)));
         mesh.peers[2].state = ProcessState::Dead;
         slowest = slowest
             .max(mesh.run_until(secs(10), Mesh::converged).expect("crash should be detected"));
@@ -60,7 +62,7 @@ fn crash_is_detected_by_all_within_five_seconds() {
             assert_eq!(downs.count(), 1, "crash must be reported exactly once");
         }
     }
-    println!("slowest of 60 detections: {slowest:?}");
+    println!("slowest detection: {slowest:?}");
     assert!(slowest < secs(5), "{slowest:?}");
 }
 
@@ -103,7 +105,7 @@ fn restart_after_detected_crash_is_reported_as_rename_and_up() {
 
 #[test]
 fn sole_survivor_of_restart_reconnects_within_four_seconds() {
-    for seed in 0..20 {
+    for seed in sweep(0..20) {
         let mut mesh = Mesh::joined(4, 400 + seed);
         // Peer 3 is not a seed and has none. All its probes fail, so its local health soon
         // degrades.
@@ -139,7 +141,7 @@ fn paused_process_rejoins_with_higher_rejoin_count() {
 
 #[test]
 fn partition_of_one_minute_heals_without_seeds() {
-    for seed in 0..10 {
+    for seed in sweep(0..10) {
         let mut mesh = Mesh::joined(5, 60 + seed);
         for peer in 0..5 {
             mesh.with(peer, |machine, now| machine.set_seeds(now, Vec::new()));
@@ -179,6 +181,7 @@ fn partition_into_single_peers_heals_without_seeds() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn five_percent_loss_causes_no_false_failures_in_an_hour() {
     for peers in [5, 20] {
         let mut mesh = Mesh::joined(peers, 8);
@@ -196,18 +199,19 @@ fn five_percent_loss_causes_no_false_failures_in_an_hour() {
 #[test]
 fn crash_among_fifty_peers_is_detected_within_five_seconds() {
     let mut slowest = Duration::ZERO;
-    for seed in 0..12 {
+    for seed in long_sweep(0..2, 0..12) {
         let mut mesh = Mesh::joined(50, seed);
-        mesh.run(Duration::from_millis(137 * seed));
+        mesh.run(Duration::from_millis(137 * (seed % 60)));
         mesh.peers[2].state = ProcessState::Dead;
         slowest = slowest
             .max(mesh.run_until(secs(10), Mesh::converged).expect("crash should be detected"));
     }
-    println!("slowest of 12 detections: {slowest:?}");
+    println!("slowest detection: {slowest:?}");
     assert!(slowest < secs(5), "{slowest:?}");
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn brief_isolation_rarely_causes_eviction() {
     let mut evictions = 0;
     for seed in 0..200 {
@@ -225,6 +229,7 @@ fn brief_isolation_rarely_causes_eviction() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn rejoined_member_does_not_inherit_old_suspicion() {
     let mut evictions = 0;
     for seed in 0..100 {
@@ -446,7 +451,7 @@ fn idle_mesh_stays_within_bandwidth_limit() {
 
 #[test]
 fn membership_converges_after_churn() {
-    for seed in 0..8 {
+    for seed in sweep(0..8) {
         let mut mesh = Mesh::joined(8, 100 + seed);
         mesh.loss_permille = 30;
         for round in 0..40_u64 {

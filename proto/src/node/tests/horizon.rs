@@ -384,6 +384,7 @@ fn lag_is_under_2500_ms_with_60_peers() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn lag_is_under_5_s_with_300_peers() {
     assert_fresh_at_scale(300, 5 * SECOND, 10_000);
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use weft_test_support::seeds::sweep;
+
 use super::net::{Net, addr, config};
 use super::{SECOND, joined_mesh};
 use crate::id::Namespace;
@@ -31,7 +33,9 @@ fn spreads_over_a_bad_network(seed: u64, omits_fingerprint: bool) -> bool {
 
 #[test]
 fn w33_digests_repair_a_lost_request() {
-    assert!((0..8).all(|seed| spreads_over_a_bad_network(seed, false)));
+    for seed in sweep(0..8) {
+        assert!(spreads_over_a_bad_network(seed, false), "seed {seed}");
+    }
     assert!(!spreads_over_a_bad_network(0, true), "the check catches the injected bug");
 }
 

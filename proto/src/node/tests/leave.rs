@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
+use weft_test_support::seeds::sweep;
+
 use super::net::{Net, addr, config};
 use super::{SECOND, joined_mesh, origin, publish};
 use crate::event::FlushReason;
@@ -116,7 +118,7 @@ fn whole_mesh_leaves_without_waiting() {
 
 #[test]
 fn short_lived_peers_lose_no_record_in_any_order_of_departure() {
-    for seed in 0..100 {
+    for seed in sweep(0..100) {
         let (mut net, mut rng) = (Net::new(seed), Rng::new(seed));
         net.start(0, config(0, 1), &[]);
         net.run_for(SECOND);

@@ -464,6 +464,7 @@ fn relay_tree_reaches_200_peers_with_inconsistent_views() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn relay_tree_reaches_1000_peers_with_inconsistent_views() {
     assert_tree_delivers(1_000);
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use weft_test_support::seeds::sweep;
+
 use super::net::{Net, addr, config};
 use super::{SECOND, origin, publish};
 use crate::error::DropReason;
@@ -121,7 +123,7 @@ fn single_tail_loss_is_repaired_within_two_rtts_and_25_ms() {
 
 #[test]
 fn peers_catch_up_within_a_second_after_long_partition() {
-    for seed in 60..64 {
+    for seed in sweep(60..64) {
         let mut net = super::joined_mesh(seed, 5);
         // Open a gap: the first record is lost across the partition, and the second arrives.
         net.set_partition(&[0, 1], &[2, 3, 4], true);

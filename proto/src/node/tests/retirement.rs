@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use weft_test_support::seeds::long_sweep;
+
 use super::net::{Net, addr, config};
 use super::{SECOND, origin, publish, wait_until_joined};
 use crate::event::{FlushReason, NodeConfig};
@@ -324,7 +326,7 @@ fn watermarks_hold(seed: u64, bug: Option<RetirementBug>, extra_members: usize) 
 
 #[test]
 fn watermark_never_passes_a_missed_retirement() {
-    for seed in 0..12 {
+    for seed in long_sweep(0..2, 0..12) {
         assert!(watermarks_hold(seed, None, 2), "seed {seed}");
     }
     assert!(watermarks_hold(12, None, 32), "with proofs in four parts");

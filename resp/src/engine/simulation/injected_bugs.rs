@@ -4,7 +4,7 @@ use weft::sim::Draw;
 
 use super::checkers::Property;
 use super::cluster::Settings;
-use super::scenarios::{self, SEEDS, Scenario};
+use super::scenarios::{self, Scenario, seeds};
 use crate::bugs::Bug;
 
 /// Most bugs show with the first seed. The rest allow for changes that shift the random choices.
@@ -17,7 +17,7 @@ fn assert_caught(scenario: Scenario, property: Property, bug: Bug) {
         |seed, settings| scenario(Draw::new(seed), settings).finish().contains_key(&property);
     let seed = (0..SEEDS_MAX).find(|&seed| is_violated(seed, settings.clone()));
     let seed = seed.unwrap_or_else(|| panic!("{property:?} held despite {bug:?}"));
-    let needs_bug = SEEDS.contains(&seed) || !is_violated(seed, Settings::default());
+    let needs_bug = seeds().contains(&seed) || !is_violated(seed, Settings::default());
     assert!(needs_bug, "seed {seed} violates {property:?} even without the bug");
 }
 

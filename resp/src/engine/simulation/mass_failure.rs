@@ -17,7 +17,7 @@ fn assert_writes_resume(failures: usize, agents: usize) {
 }
 
 #[test]
-#[ignore = "needs half a minute of CPU time"]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn writes_resume_within_eight_seconds_of_losing_24_of_30_agents() {
     assert_writes_resume(24, 30);
 }

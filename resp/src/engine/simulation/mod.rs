@@ -18,8 +18,7 @@
 //! | `one_server` | Subscribers, reads, events, settings and statistics on any agent |
 //! | `strong` | Strong databases: their commands, limits and behaviour under faults |
 //!
-//! A failure names its seed. To repeat it, or to run more seeds than usual, set `WEFT_RESP_SEEDS`
-//! to a range such as `17..18` and run `cargo test -p weft-resp --lib simulation::scenarios`.
+//! A failure names its seed. To repeat it, run `TEST_SEEDS=17..18 scripts/test.sh resp TEST`.
 
 mod atomic;
 mod checkers;

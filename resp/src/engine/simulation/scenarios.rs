@@ -3,14 +3,15 @@
 use std::ops::Range;
 
 use weft::sim::{Draw, PeerAt};
+use weft_test_support::seeds::long_sweep;
 
 use super::cluster::Settings;
 use super::run::Run;
 use super::{millis, seconds};
 use crate::config::Eviction;
 
-/// The seeds of each scenario, unless `WEFT_RESP_SEEDS` names others.
-pub(super) const SEEDS: Range<u64> = 0..3;
+/// The fixed seeds of each scenario.
+const SEEDS: Range<u64> = 0..12;
 
 /// Runs a workload under faults, and returns the run for checking.
 pub(super) type Scenario = fn(Draw, Settings) -> Run;
@@ -224,9 +225,7 @@ pub(super) fn partition(rng: Draw, settings: Settings) -> Run {
 }
 
 pub(super) fn seeds() -> Range<u64> {
-    let Ok(range) = std::env::var("WEFT_RESP_SEEDS") else { return SEEDS };
-    let bounds = range.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));
-    bounds.expect("WEFT_RESP_SEEDS must be a range such as 0..100")
+    long_sweep(0..2, SEEDS)
 }
 
 fn assert_guarantees_hold(scenario: Scenario) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use weft::sim::PeerAt;
+use weft_test_support::seeds::long_sweep;
 
 use super::cluster::{Cluster, Settings};
 use super::guarantees::{partition, three_agents, write_everywhere};
@@ -47,7 +48,7 @@ pub(super) fn start_released(cluster: &mut Cluster) -> PeerAt {
 
 #[test]
 fn packing_changes_no_reply_and_no_agents_data() {
-    for seed in 0..3 {
+    for seed in long_sweep(0..1, 0..3) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (mut cluster, agents) = three_agents(Settings::default());
         let mut unpacked = Cluster::new(1, 1, Settings::default());

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use weft_test_support::seeds::{long_sweep, sweep};
+
 use super::*;
 
 const STEP: Duration = Duration::from_millis(100);
@@ -184,7 +186,7 @@ impl Simulation {
 
 #[test]
 fn election_without_faults_publishes_each_change_once() {
-    for seed in 0..50 {
+    for seed in sweep(0..50) {
         let simulation = Simulation::run(seed, false, None);
         assert_eq!(simulation.lost_change(), None, "seed {seed}");
         assert_eq!(simulation.checker.namespace_invalidations, 1, "seed {seed}");
@@ -194,7 +196,7 @@ fn election_without_faults_publishes_each_change_once() {
 
 #[test]
 fn election_with_faults_loses_no_change() {
-    for seed in 0..1_000 {
+    for seed in long_sweep(0..50, 0..1_000) {
         assert_eq!(Simulation::run(seed, true, None).lost_change(), None, "seed {seed}");
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use weft_test_support::seeds::sweep;
 
 use super::{Machine, SECOND, TTL, key, spec};
 use crate::state::{Change, MembershipChange, State};
@@ -41,7 +42,7 @@ fn random_change(rng: &mut Rng, sessions: &[u64], step: u64) -> Change {
 
 #[test]
 fn state_restored_from_checkpoints_behaves_like_the_original() {
-    for seed in 0..8 {
+    for seed in sweep(0..8) {
         let (mut rng, mut original, mut restored) =
             (Rng::with_seed(seed), Machine::new(), Machine::new());
         let (mut disk, mut sessions) = (Stored::default(), vec![original.session]);

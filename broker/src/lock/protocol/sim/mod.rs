@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, sleep_until, timeout};
 use weft::broker::BrokerError;
 use weft::strong::{Error, LockGuard};
+use weft_test_support::seeds::long_sweep;
 
 use self::checker::{Checker, Report};
 use self::model::{Bug, Connection, HEALED, TTL, World};
@@ -145,14 +146,20 @@ async fn use_lock(
 fn locks_are_exclusive_under_faults_and_recover() {
     for api in [Api::Scripts, Api::Bucket] {
         let (mut grants, mut losses) = (0, 0);
-        for seed in SEEDS {
+        let seeds = long_sweep(0..2, SEEDS);
+        for seed in seeds.clone() {
             let report = simulate(seed, api, None);
             assert_eq!(report.violations, [""; 0], "{api:?}, seed {seed}");
             assert!(report.calm_grants > 0, "{api:?}, seed {seed}: no progress after the faults");
             grants += report.tokens.len();
             losses += report.losses;
         }
-        assert!(losses > SEEDS.count() && grants > 2 * losses, "{grants} grants, {losses} losses");
+        if seeds == SEEDS {
+            assert!(
+                losses > SEEDS.count() && grants > 2 * losses,
+                "{grants} grants, {losses} losses"
+            );
+        }
     }
 }
 
@@ -162,6 +169,7 @@ fn runs_are_reproducible() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn checker_catches_injected_bugs() {
     for (api, bug, symptom) in [
         (Api::Scripts, Bug::NoMargin, "two holders"),

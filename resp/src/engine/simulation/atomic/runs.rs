@@ -1,10 +1,11 @@
 //! Seeded runs of transfers under faults, and of random commands on two sides of a partition.
 
 use weft::sim::Draw;
+use weft_test_support::seeds::long_sweep;
 
 use super::super::checkers::{Property, Violations};
 use super::super::cluster::Settings;
-use super::super::scenarios::{self, Scenario, seeds};
+use super::super::scenarios::{self, Scenario};
 use super::check_validity;
 use super::healing::{LARGE, TYPES, diverge, fill};
 use crate::bugs::Bug;
@@ -54,7 +55,7 @@ fn conflicts(seed: u64, bug: Option<Bug>) -> Option<(Property, String)> {
 #[test]
 fn transfers_keep_their_totals_at_the_limits() {
     let kinds = [scenarios::stalls, scenarios::rolling_restart, scenarios::leader_crashes];
-    for seed in seeds() {
+    for seed in long_sweep(0..3, 0..12) {
         let violations = transfers(kinds[seed as usize % kinds.len()], seed, None);
         assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
     }
@@ -62,7 +63,7 @@ fn transfers_keep_their_totals_at_the_limits() {
 
 #[test]
 fn conflicting_commands_heal_to_a_valid_database() {
-    for seed in seeds() {
+    for seed in long_sweep(0..3, 0..12) {
         for bug in [None, Some(Bug::RenamesInPlace)] {
             assert_eq!(conflicts(seed, bug), None, "seed {seed}");
         }

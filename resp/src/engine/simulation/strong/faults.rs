@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use weft_test_support::seeds::long_sweep;
+
 use super::super::cluster::{Cluster, ConnectionId, Settings};
 use super::super::value::Value;
 use super::super::{millis, seconds};
@@ -99,7 +101,7 @@ fn contend_through_partitions(seed: u64, settings: Settings) -> Tenures {
 
 #[test]
 fn lock_is_exclusive_through_partitions() {
-    for seed in 0..2 {
+    for seed in long_sweep(0..1, 0..4) {
         assert!(!contend_through_partitions(seed, settings(3)).have_overlap(), "seed {seed}");
     }
 }
