@@ -5,23 +5,55 @@
 #   scripts/campaign.sh regions --seeds 5000
 #   scripts/campaign.sh causal --regions --seeds 5000
 #   scripts/campaign.sh strong --seeds 5000
+#   scripts/campaign.sh redis --seeds 100       the Redis server's simulation
+#   scripts/campaign.sh sinks --seeds 100       the sinks' simulation
 #   scripts/campaign.sh properties [SEED]       the property and fuzz tests
+#
+# The first seed is random, unless `--from SEED` names it. TEST_SEEDS=100..200 replaces both options.
 #
 # The simulator is built for this CPU with profile-guided optimisation; a seed gives the same run
 # in any build. The first build takes several minutes and needs `rustup component add llvm-tools`.
 # Remove target/campaign/weft-sim.profdata to record a new profile.
 #
-# Exits with the status of the tests, or with 2 if a tool is missing.
+# Exits with the status of the tests, or with 2 for a wrong argument or a missing tool.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source scripts/lib/seeds.sh
+
+die() { echo "$0: $*" >&2; exit 2; }
+
+# sweep DIRECTORY [--seeds N] [--from SEED]
+sweep() {
+  local directory=$1 count=100 from=$((RANDOM << 15 | RANDOM))
+  shift
+  while (($# > 0)); do
+    [[ "$1 ${2-}" =~ ^--(seeds|from)\ $seed_pattern$ ]] || die "expected --seeds N or --from SEED, but got: $*"
+    if [ "$1" = --seeds ]; then count=$2; else from=$2; fi
+    shift 2
+  done
+  ((count > 0)) || die "--seeds must be at least 1"
+  export TEST_SEEDS=$from..$((from + count))
+  echo "TEST_SEEDS=$TEST_SEEDS"
+  exec scripts/test-sweeps.sh "$directory"
+}
 
 case ${1-} in
-  -h | --help) sed -n '2,14s/^# \{0,1\}//p' "$0"; exit 0 ;;
+  -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$0"; exit 0 ;;
   properties)
     export PROPTEST_RNG_SEED=${2-$RANDOM$RANDOM$RANDOM}
     echo "seed: $PROPTEST_RNG_SEED"
     exec cargo test --locked --lib --test hostile
     ;;
+esac
+
+if [ "${TEST_SEEDS:-all}" != all ]; then
+  [[ " $* " != *" --seeds"* && " $* " != *" --from"* ]] || die "unset TEST_SEEDS to use --seeds or --from"
+  read -ra options <<< "$(seed_options "$TEST_SEEDS")"
+  set -- "$@" "${options[@]}"
+fi
+case ${1-} in
+  redis) sweep resp/src "${@:2}" ;;
+  sinks) sweep broker/src/sink "${@:2}" ;;
 esac
 
 host=$(rustc --print host-tuple)

@@ -6,7 +6,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/build.sh
-use_lint_directory
 
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT

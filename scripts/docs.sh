@@ -23,10 +23,8 @@ linked() {
 
 # The site has the repository's layout, so that the same relative links work in both.
 site() {
-  local tool page unlisted book=$scratch/book
-  for tool in mdbook mdbook-mermaid lychee; do
-    command -v $tool > /dev/null || die "$tool is missing; run scripts/install-tools.sh"
-  done
+  local page unlisted book=$scratch/book
+  need_tools mdbook mdbook-mermaid lychee
   linked docs/SUMMARY.md > "$scratch/pages"
   unlisted=$(find docs -name '*.md' ! -name SUMMARY.md | grep -vxFf "$scratch/pages" || true)
   [ -z "$unlisted" ] || { echo "add to docs/SUMMARY.md: $unlisted" >&2; return 1; }

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
-# Checks for the tools that scripts/test-full.sh needs. As root on Debian, installs the missing ones.
+# Checks for the tools of scripts/test-full.sh. As root on Debian, installs the missing ones.
 #
-# Exit codes: 0 all tools are present, 2 a tool is missing and cannot be installed.
+#   scripts/install-tools.sh [TOOL...]   by default all
+#
+# Exit codes: 0 all tools are present, 2 a tool is unknown, or missing and cannot be installed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -12,41 +14,44 @@ mkdir -p "$tools/bin"
 die() { echo "scripts/install-tools.sh: $*" >&2; exit 2; }
 has() { command -v "$1" > /dev/null; }
 
-# need COMMAND PACKAGE
+known=(
+  actionlint cargo-deny cargo-nextest chromium curl faketime firefox-esr groupadd ip iptables jq kcat
+  mariadbd mdbook memcached nats-server nginx node openssl postgres prometheus
+  prometheus-redis-exporter python3 qemu redis-server script shasum shellcheck skopeo
+  systemd-analyze umoci vagrant valgrind varnishd weed
+)
+(($# > 0)) || set -- "${known[@]}"
+
+# need COMMAND PACKAGE...
 missing=()
-need() { has "$1" || missing+=("$2"); }
-need chromium chromium
-need curl curl
-need faketime faketime
-need firefox-esr firefox-esr
-need groupadd passwd
-need ip iproute2
-need iptables iptables
-need jq jq
-need kcat kcat
-need mariadbd mariadb-server-core
-need my_print_defaults mariadb-client-core
-need nginx nginx
-need node nodejs
-need npm npm
-need openssl openssl
-need redis-benchmark redis-tools
-need redis-server redis-server
-need "qemu-$(uname -m)-static" qemu-user-static
-need script bsdutils
-need shasum perl
-need shellcheck shellcheck
-need skopeo skopeo
-need systemd-analyze systemd
-need umoci umoci
-need vagrant vagrant
-need valgrind valgrind
-need varnishd varnish
-[ -e /usr/lib/nginx/modules/ngx_http_cache_purge_module.so ] || missing+=(libnginx-mod-http-cache-purge)
-python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
-# The libraries of memcached, which is extracted below.
-has memcached || missing+=(libevent-2.1-7 libsasl2-2)
-compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgresql
+need() { has "$1" || missing+=("${@:2}"); }
+for tool in "$@"; do
+  case $tool in
+    chromium | curl | faketime | firefox-esr | iptables | jq | kcat | openssl | shellcheck | skopeo \
+      | umoci | vagrant | valgrind) need "$tool" "$tool" ;;
+    groupadd) need groupadd passwd ;;
+    ip) need ip iproute2 ;;
+    mariadbd) need mariadbd mariadb-server-core; need my_print_defaults mariadb-client-core ;;
+    memcached) # only its libraries, because it is extracted below
+      has memcached || dpkg --status libevent-2.1-7 libsasl2-2 > /dev/null 2>&1 \
+        || missing+=(libevent-2.1-7 libsasl2-2)
+      ;;
+    nginx)
+      need nginx nginx
+      [ -e /usr/lib/nginx/modules/ngx_http_cache_purge_module.so ] || missing+=(libnginx-mod-http-cache-purge)
+      ;;
+    node) need node nodejs; need npm npm ;;
+    postgres) compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgresql ;;
+    python3) python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv) ;;
+    qemu) need "qemu-$(uname -m)-static" qemu-user-static ;;
+    redis-server) need redis-server redis-server; need redis-benchmark redis-tools ;;
+    script) need script bsdutils ;;
+    shasum) need shasum perl ;;
+    systemd-analyze) need systemd-analyze systemd ;;
+    varnishd) need varnishd varnish ;;
+    *) [[ " ${known[*]} " == *" $tool "* ]] || die "unknown tool: $tool (known: ${known[*]})" ;;
+  esac
+done
 if ((${#missing[@]} > 0)); then
   if [ "$(id -u)" != 0 ] || ! has apt-get; then
     die "missing tools; install these Debian packages: ${missing[*]}"
@@ -77,10 +82,6 @@ extract() {
   done
   rm -rf "${tools:?}/$package" "$tools/$package"_*.deb
 }
-extract memcached memcached
-extract nats-server nats-server
-extract prometheus prometheus promtool
-extract prometheus-redis-exporter prometheus-redis-exporter
 
 # conda DIRECTORY PACKAGE=VERSION: installs a package that Debian lacks from conda-forge.
 conda() {
@@ -94,19 +95,30 @@ from_conda() {
   conda "$1" "$2"
   ln -sf "../$1/bin/$1" "$tools/bin"
 }
-from_conda actionlint actionlint=1.7
-from_conda lychee lychee=0.23.0
-from_conda mdbook mdbook=0.5.2
-from_conda mdbook-mermaid mdbook-mermaid=0.17.0
-from_conda weed seaweedfs=4.18 # the S3 server of the tests
 
-# The pinned Redis clients and test tools need newer interpreters than some distributions have.
-python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || die "install Python 3.11 or newer"
-if ! printf 'v20.19\n%s\n' "$(node --version)" | sort --version-sort --check=quiet; then
-  conda node nodejs=20
-fi
-
-# conda-forge's build saves several minutes of compiling.
-! has micromamba || from_conda cargo-deny cargo-deny=0.19.0
-has cargo-deny || cargo install --locked --root "$tools" cargo-deny@0.19.0
-has cargo-nextest || cargo install --locked --root "$tools" cargo-nextest@0.9.143
+for tool in "$@"; do
+  case $tool in
+    actionlint) from_conda actionlint actionlint=1.7 ;;
+    cargo-deny)
+      # conda-forge's build saves several minutes of compiling.
+      ! has micromamba || from_conda cargo-deny cargo-deny=0.19.0
+      has cargo-deny || cargo install --locked --root "$tools" cargo-deny@0.19.0
+      ;;
+    cargo-nextest) has cargo-nextest || cargo install --locked --root "$tools" cargo-nextest@0.9.143 ;;
+    mdbook)
+      from_conda lychee lychee=0.23.0
+      from_conda mdbook mdbook=0.5.2
+      from_conda mdbook-mermaid mdbook-mermaid=0.17.0
+      ;;
+    memcached | nats-server | prometheus-redis-exporter) extract "$tool" "$tool" ;;
+    prometheus) extract prometheus prometheus promtool ;;
+    weed) from_conda weed seaweedfs=4.18 ;; # the S3 server of the tests
+    # The pinned Redis clients and test tools need newer interpreters than some distributions have.
+    node)
+      printf 'v20.19\n%s\n' "$(node --version)" | sort --version-sort --check=quiet || conda node nodejs=20
+      ;;
+    python3)
+      python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || die "install Python 3.11 or newer"
+      ;;
+  esac
+done

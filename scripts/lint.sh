@@ -3,12 +3,14 @@
 #
 #   scripts/lint.sh [CHECK...]   by default all of these:
 #
-#   files      formatting, scripts, workflows, the Vagrantfile and licences; compiles nothing
+#   files      formatting, scripts, workflows and licences; compiles nothing
+#   vagrant    the Vagrantfile
 #   tidy       the order of layers, import cycles and banned calls
 #   clippy     every target, including the API fixtures of the releases
 #   features   Clippy for the smaller feature sets that applications use
 #   rustdoc    the API documentation
 #
+# `advisories` runs only when named, because its result can change while the code does not.
 # scripts/install-tools.sh installs the tools.
 # Exit codes: 0 all passed, 2 a wrong argument, any other a failed check.
 set -euo pipefail
@@ -25,19 +27,25 @@ dependency_features() {
 check_files() {
   local missing
   cargo fmt --all --check
-  rustfmt --edition 2024 --check strong/codegen/lib.rs
+  rustfmt --edition 2024 --check strong/codegen/lib.rs fuzz/fuzz_targets/*.rs
   shellcheck --external-sources scripts/*.sh scripts/lib/*.sh packaging/*.sh packaging/debian/p* .ci/*
   actionlint
   python3 -B bench/test_docs.py --quiet
-  VAGRANT_HOME=target/vagrant VAGRANT_DOTFILE_PATH=target/vagrant/state VAGRANT_CHECKPOINT_DISABLE=1 \
-    vagrant validate --ignore-provider
-  # Advisories change while the code does not, so they are checked before a release instead.
   cargo deny --locked --log-level error check bans licenses sources
   missing=$(comm -23 <(dependency_features -p weft-features) <(dependency_features --workspace))
   if [ -n "$missing" ]; then
     printf 'These crates would be built twice; enable all their features in tests/features:\n%s\n' "$missing"
     return 1
   fi
+}
+
+check_advisories() {
+  cargo deny --locked check advisories
+}
+
+check_vagrant() {
+  VAGRANT_HOME=target/vagrant VAGRANT_DOTFILE_PATH=target/vagrant/state VAGRANT_CHECKPOINT_DISABLE=1 \
+    vagrant validate --ignore-provider
 }
 
 check_tidy() {
@@ -62,11 +70,10 @@ check_rustdoc() {
   RUSTDOCFLAGS="-D warnings" cargo doc "${everything[@]}" --no-deps --document-private-items --quiet
 }
 
-(($# > 0)) || set -- files tidy clippy features rustdoc
+(($# > 0)) || set -- files vagrant tidy clippy features rustdoc
 for check in "$@"; do
   case $check in
-    files | tidy) "check_$check" ;;
-    clippy | features | rustdoc) (use_lint_directory; "check_$check") ;;
+    files | vagrant | tidy | clippy | features | rustdoc | advisories) "check_$check" ;;
     -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$0" ;;
     *) echo "$0: unknown check: $check (see --help)" >&2; exit 2 ;;
   esac

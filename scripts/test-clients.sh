@@ -10,13 +10,12 @@
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source scripts/lib/steps.sh
 
 tests=resp/tests/clients
 installed=$PWD/target/clients
 # The oldest redis-py that is tested. requirements.txt has the newest.
 old_redis_py=(redis==5.3.1 PyJWT==2.15.1)
-
-die() { echo "scripts/test-clients.sh: $*" >&2; exit 2; }
 
 steps=()
 root=yes
@@ -32,9 +31,7 @@ done
 
 export PATH="$installed/venv/bin:$PWD/target/tools/node/bin:$PATH:/usr/sbin:/sbin:$PWD/target/tools/bin"
 export PYTHONPYCACHEPREFIX=$installed/pycache
-for tool in python3 node npm redis-cli redis-benchmark; do
-  command -v "$tool" > /dev/null || die "$tool is missing; run scripts/install-tools.sh"
-done
+need_tools python3 node npm
 
 # Installs the packages, unless the same versions are already there.
 install_packages() {
@@ -79,6 +76,7 @@ lint() {
 }
 
 run_tests() {
+  need_tools redis-cli redis-benchmark
   [ -x target/debug/weft ] || die "target/debug/weft is missing; run cargo build"
   local options=(--quiet --tb short)
   if [ "$root" = no ]; then

@@ -11,11 +11,10 @@
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source scripts/lib/steps.sh
 
 tests=agent/tests/browser
 installed=$PWD/target/dashboard
-
-die() { echo "scripts/test-dashboard.sh: $*" >&2; exit 2; }
 
 steps=()
 root=yes
@@ -30,14 +29,7 @@ done
 ((${#steps[@]} > 0)) || steps=(lint test)
 
 export PATH="$PWD/target/tools/node/bin:$PATH:/usr/sbin:/sbin"
-need_tools() {
-  for tool in "$@"; do
-    command -v "$tool" > /dev/null || die "$tool is missing; run scripts/install-tools.sh"
-  done
-}
-need_tools node npm chromium
-CHROMIUM=$(command -v chromium)
-export CHROMIUM
+need_tools node npm
 
 # Installs the packages, unless the same versions are already there.
 install_packages() {
@@ -66,12 +58,15 @@ lint() {
   )
 }
 
-need_agent() {
+need_browser_and_agent() {
+  need_tools chromium
+  CHROMIUM=$(command -v chromium)
+  export CHROMIUM
   [ -x target/debug/weft ] || die "target/debug/weft is missing; run cargo build"
 }
 
 run_tests() {
-  need_agent
+  need_browser_and_agent
   need_tools redis-server redis-cli
   local node=(node --test --test-concurrency 2 --test-reporter spec "$installed"/*.test.js)
   if [ "$root" = no ]; then
@@ -91,6 +86,6 @@ for step in "${steps[@]}"; do
   case $step in
     lint) lint ;;
     test) run_tests ;;
-    delay) need_agent && node "$installed/measure-delay.js" ;;
+    delay) need_browser_and_agent && node "$installed/measure-delay.js" ;;
   esac
 done

@@ -1,128 +1,94 @@
 #!/usr/bin/env bash
-# Runs every check that scripts/test.sh omits: servers, browsers, network namespaces, the simulator,
-# lints, packaging and mixed versions. Needs Linux, and reuses the builds of scripts/test.sh.
+# Runs the suites of checks that scripts/test.sh omits, and reuses its builds. Needs Linux.
 #
-#   scripts/test-full.sh                 as root on Debian, installs missing tools first
-#   scripts/test-full.sh --no-root       omits the tests that need network namespaces, and says so
-#   scripts/test-full.sh --build-ahead   only runs the builds that can overlap scripts/test.sh
+#   scripts/test-full.sh [--no-root] [SUITE...]   by default all of these:
 #
+#   lint            the formatters, linters and type checkers that compile no Rust
+#   clippy          Clippy, the order of layers, and the Rust API of every release
+#   agents          agents with servers, in network namespaces or alone on the machine (root)
+#   servers         stores, brokers, sinks and Redis commands against real servers
+#   compat          the files of all releases, and a rolling upgrade from the latest
+#   python          the Python package, also under gunicorn, uvicorn and Celery
+#   sweeps          every fixed seed of the long sweeps, and the slow simulations
+#   clients         Redis clients and frameworks (root)
+#   browsers        the dashboard and the browser store (root)
+#   old-releases    mixed versions with the earlier releases
+#   docs            the manual's examples and links, rustdoc and the demo
+#   benchmarks      the tests of the benchmarks (root)
+#   platforms       macOS, smaller feature sets, packages and the Vagrantfile
+#   interleavings   the cache under a test scheduler
+#   simulator       weft-sim's seeds, injected bugs and instruction limit
+#
+#   --no-root   omits the tests that need root, and says so
+#   --list      prints the names of the suites
+#
+# As root on Debian, it installs the tools that the selected suites need. Otherwise it lists them.
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/build.sh
 source scripts/lib/steps.sh
+source scripts/lib/suites.sh
 
-# Ignored tests that do not belong here: benchmarks, long runs, and those of scripts/compat.sh.
-excluded='test(/is_measured|long_run_of|with_1000_peers|mixed_versions/)'
-options=()
-build_ahead=no
+mapfile -t known < <(sed -n 's/^#   \([a-z][a-z-]*\)  .*/\1/p' scripts/test-full.sh)
+suites=()
 for arg in "$@"; do
   case $arg in
-    --no-root) options=(--no-root) excluded+=' or test(/netns|from_a_pid_namespace/)' ;;
-    --build-ahead) build_ahead=yes ;;
+    --no-root) root_options=(--no-root) ;;
+    --list) printf '%s\n' "${known[@]}"; exit ;;
     -h | --help) usage ;;
-    *) die "unknown argument: $arg (see --help)" ;;
+    *)
+      [[ $arg && ${tools[$arg]+known} ]] || die "unknown suite: $arg (known: ${known[*]})"
+      [[ " ${suites[*]} " == *" $arg "* ]] || suites+=("$arg")
+      ;;
   esac
 done
-if ((${#options[@]} == 0)) && [ "$(id -u)" != 0 ]; then
-  die "the tests in network namespaces need root; run as root, or omit them with --no-root"
-fi
+((${#suites[@]} > 0)) || suites=("${known[@]}")
+
+needed=()
+for suite in "${suites[@]}"; do
+  for tool in ${tools[$suite]}; do
+    if [ "$tool" != root ]; then
+      needed+=("$tool")
+    elif ((${#root_options[@]} == 0)); then
+      [ "$(id -u)" = 0 ] || die "some tests of $suite need root; run as root, or omit them with --no-root"
+      needed+=(groupadd ip iptables)
+    fi
+  done
+done
 use_pinned_toolchain
 
-install_tools() {
-  scripts/install-tools.sh
-  scripts/test-clients.sh install
-  scripts/test-dashboard.sh install
-  scripts/test-browser.sh install
+# phase PHASE SUITE: runs a suite's function, if it has one.
+phase() {
+  local function=$1_${2//-/_}
+  if declare -F "$function" > /dev/null; then "$function"; fi
 }
 
-# build LIST SELECTION...: builds tests for `run`.
-build() {
-  cargo nextest list --locked -p weft-features "${@:2}" --list-type binaries-only --message-format json \
-    > "$scratch/$1.json"
+# Builds each suite while the previous ones run, and reports whether its tests can start.
+background() {
+  local suite
+  for suite in "${suites[@]}"; do
+    has_failed=no
+    phase build "$suite"
+    echo "$has_failed" >&3
+  done 3> "$scratch/built"
+  for suite in "${suites[@]}"; do phase check "$suite"; done
 }
 
-# run LIST ARGUMENT...: runs built tests, without waiting for the lock of a build in the background.
-run() {
-  cargo nextest run --cargo-metadata "$scratch/cargo.json" --binaries-metadata "$scratch/$1.json" "${@:2}"
-}
-
-build_tests() {
-  cargo metadata --format-version 1 --locked --all-features > "$scratch/cargo.json"
-  build basic "${basic_packages[@]}" --tests
-  build servers --package=weft-{broker,resp,store} --test={brokers,differential,sinks,stores}
-  # Every other package, so that a new one is tested by default.
-  build others --workspace "${basic_packages[@]/--package/--exclude}" --exclude=weft-{mesh,sim,tidy} --tests
-  cargo build --locked --workspace --exclude weft-sim --examples
-}
-
-run_examples() {
-  local source
-  for source in examples/*.rs store/examples/*.rs; do
-    # An integration test runs the tutorial's server.
-    [ "$source" = examples/tutorial.rs ] || timeout 120 "target/debug/examples/$(basename "$source" .rs)"
-  done
-}
-
-# Tests the code that replaces Linux's interfaces on macOS.
-portable_agent() {
-  # This build replaces target/debug/weft. Selecting the usual one again only restores the link.
-  trap 'build process -p weft-agent --test process' EXIT
-  build portable -p weft-agent --test process --features weft-agent/portable
-  run portable --profile integration -E 'test(/portability|strong::cli::supervision|process_start_time|embedded_admin/)'
-}
-
-# These have target directories of their own, so they wait for no other build.
-separate_builds() {
-  step "build the last release" scripts/compat.sh build fc357ba
-  step "build the Python wheel" scripts/test-python.sh install
-  step "macOS" scripts/check-macos.sh
-  step "Clippy" scripts/lint.sh clippy
-}
-
-lints() {
-  step "Clippy for smaller feature sets" scripts/lint.sh features
-  step "rustdoc" scripts/lint.sh rustdoc
-  step "packaged crates" scripts/check-packages.sh
-  step "formatting, scripts, licences and layers" scripts/lint.sh files tidy
-}
-
-simulator() {
-  step "simulator: build and scripted tests" scripts/test-simulator.sh scripted
-  step "instructions per received record" scripts/receiver-cost.sh
-  step "simulator: seeds and injected bugs" scripts/test-simulator.sh seeds
-}
-
-if [ "$build_ahead" = yes ]; then
-  separate_builds
-  summary
-  exit
-fi
-
-start separate_builds
-step "install tools" install_tools
-! grep -q FAILED "$scratch/steps" || exit 2
-step "build the tests" build_tests
-stop_if_failed
-step "documentation examples" run_tests --workspace --exclude weft-sim --doc -- --quiet --test-threads 4
-start simulator
-start lints
-step "agents with servers or in namespaces" run basic --profile integration --run-ignored only -E "not ($excluded)"
-step "stores, brokers and sinks" run servers --profile integration
-step "interleavings, compatibility and benchmarks" run others --profile integration -E "not ($excluded)"
-step "Redis clients" scripts/test-clients.sh "${options[@]}"
-step "dashboard" scripts/test-dashboard.sh "${options[@]}"
-step "browser store" scripts/test-browser.sh
-step "web site" scripts/docs.sh site
-step "examples" run_examples
-step "demo" timeout 300 target/debug/weft demo
-step "archive, .deb and image" scripts/check-release.sh --binary target/debug/weft
-finish separate_builds
-step "Python package" scripts/test-python.sh lint test
-step "mixed versions" scripts/compat.sh fc357ba
-step "portable agent" portable_agent
-finish lints
-finish simulator
+((${#needed[@]} == 0)) || step "install tools" scripts/install-tools.sh "${needed[@]}"
+[ "$has_failed" = no ] || exit 2
+mkfifo "$scratch/built"
+start background
+echo "building in the background; its output is in $scratch/background.log"
+for suite in "${suites[@]}"; do
+  read -r -u 3 has_failed || has_failed=yes
+  if [ "$has_failed" = no ]; then
+    phase test "$suite"
+  else
+    echo "FAILED  $suite was not built, so its tests did not run" | tee -a "$scratch/steps"
+  fi
+done 3< "$scratch/built"
+finish background
 
 summary
-((${#options[@]} == 0)) || echo "omitted: tests in network namespaces (--no-root)"
+((${#root_options[@]} == 0)) || echo "omitted: tests that need root (--no-root)"

@@ -19,6 +19,7 @@ unset RUSTC_WORKSPACE_WRAPPER
 sources=(python/weft_mesh examples/python-decorator bench/python*.py)
 
 lint() {
+  install_python_packages
   ruff check --no-cache python "${sources[@]}"
   ruff format --no-cache --check python "${sources[@]}"
   mypy --strict --python-version 3.10 --cache-dir "$python_dir/mypy" "${sources[@]}"

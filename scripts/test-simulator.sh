@@ -9,6 +9,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/build.sh
 
+# The instruction limit is for the compiler's usual optimisations.
+unset RUSTC_WORKSPACE_WRAPPER
+
 simulator=target/debug/weft-sim
 
 scripted() {
@@ -24,21 +27,22 @@ replays() {
 
 seeds() {
   # Separate processes are faster than threads, which interrupt each other to reclaim memory.
-  xargs --verbose --max-procs "$(nproc)" -L 1 "$simulator" << RUNS
+  # With TEST_SEEDS, the halves of a sweep are equal.
+  uniq << RUNS | xargs --verbose --max-procs "$(nproc)" -L 1 "$simulator"
 plants
---threads 1 --seeds 300 --from 1
---threads 1 --seeds 300 --from 301
-regions --threads 1 --seeds 30 --from 1
-regions --threads 1 --small --seeds 250 --from 1
-regions --threads 1 --broker --small --seeds 60 --from 1
-causal --threads 1 --seeds 60 --from 1
-causal --threads 1 --regions --seeds 10 --from 1
-causal --threads 1 --regions --small --seeds 60 --from 1
-restarts --threads 1 --seeds 150 --from 1
+--threads 1 $(seed_options 1..301)
+--threads 1 $(seed_options 301..601)
+regions --threads 1 $(seed_options 1..31)
+regions --threads 1 --small $(seed_options 1..251)
+regions --threads 1 --broker --small $(seed_options 1..61)
+causal --threads 1 $(seed_options 1..61)
+causal --threads 1 --regions $(seed_options 1..11)
+causal --threads 1 --regions --small $(seed_options 1..61)
+restarts --threads 1 $(seed_options 1..151)
 churn --small --lifetimes 500
-operations --threads 1 --seeds 30 --from 1
-strong --threads 1 --seeds 50 --from 1
-strong --threads 1 --seeds 50 --from 51
+operations --threads 1 $(seed_options 1..31)
+strong --threads 1 $(seed_options 1..51)
+strong --threads 1 $(seed_options 51..101)
 scale --peers 5,50 --loaded 100
 RUNS
   { "$simulator" churn --small --lifetimes 500 --plant never-retires || true; } | grep ' grew from '

@@ -1,11 +1,5 @@
 //! libFuzzer entry point for the fuzz target named by `WEFT_FUZZ_TARGET`. It shares its targets and
-//! corpus with the property tests.
-//!
-//! With cargo-fuzz: `WEFT_FUZZ_TARGET=batch cargo +nightly fuzz run decoder fuzz/corpus/batch`.
-//! Without: `RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4
-//! -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table
-//! --cfg fuzzing" cargo +nightly run --release --target x86_64-unknown-linux-gnu
-//! --manifest-path fuzz/Cargo.toml -- fuzz/corpus/batch`, in one line.
+//! corpus with the property tests. `scripts/fuzz.sh` builds and runs it.
 
 #![no_main]
 

@@ -2,6 +2,8 @@
 # The build settings that the test scripts share, so that each reuses the others' builds.
 # Source it from the repository's root.
 
+source scripts/lib/seeds.sh
+
 export CARGO_TARGET_DIR=$PWD/target
 # Debug information and incremental builds only slow down a cold run.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-0}
@@ -11,22 +13,16 @@ export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lib/inline.sh
 export PROPTEST_RNG_SEED=1
 export PATH="$PATH:/usr/sbin:/sbin:$PWD/target/tools/bin"
 
-# run_tests ARGUMENT...: `cargo test` with the features of tests/features/Cargo.toml. For example:
-#   run_tests -p weft-agent --test process -- --ignored mixed_versions
+# run_tests ARGUMENT...: `cargo test` with the features of tests/features/Cargo.toml.
 run_tests() {
   cargo test --locked -p weft-features "$@"
 }
 
-# Gives lints a target directory of their own, because Cargo locks it for the whole of a build.
-use_lint_directory() {
-  export CARGO_TARGET_DIR=$PWD/target/lint
-}
-
-# The basic tier's packages, except weft-mesh, whose unit tests need `planted`.
+# The basic tier's libraries, except weft-mesh, whose unit tests need `planted`.
 # shellcheck disable=SC2034 # read by the scripts that source this file
-basic_packages=(--package=weft-{agent,broker,cache,proto,resp,store,strong})
+libraries=(--package=weft-{broker,cache,proto,resp,store,strong,test-support})
 
-# Selects the compiler of the full tier, on whose version lints and the instruction limit depend.
+# Selects the compiler of the suites, on whose version lints and the instruction limit depend.
 use_pinned_toolchain() {
   local toolchain=1.95.0
   [[ $(rustc --version) != "rustc $toolchain "* ]] || return 0

@@ -9,8 +9,11 @@ export PIP_DISABLE_PIP_VERSION_CHECK=1
 unset PYTHONDONTWRITEBYTECODE
 
 # Installs the pinned packages, unless the same versions are already there.
-install_python_packages() {
-  local wanted
+install_python_packages() (
+  mkdir -p "$python_dir"
+  # The linters can start while the wheel is being built.
+  exec 9> "$python_dir/lock"
+  ! command -v flock > /dev/null || flock 9
   wanted=$(cat python/tests/requirements.txt <(echo "$PWD") | sha256sum)
   [ "$(cat "$python_dir/versions" 2> /dev/null)" != "$wanted" ] || return 0
   rm -rf "$python_dir/venv"
@@ -19,7 +22,7 @@ install_python_packages() {
   hash -r
   pip install --quiet --no-deps --no-compile --requirement python/tests/requirements.txt
   echo "$wanted" > "$python_dir/versions"
-}
+)
 
 # install_wheel PROFILE: builds the wheel and installs it, so that nothing imports the checkout.
 install_wheel() {

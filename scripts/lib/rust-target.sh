@@ -1,19 +1,24 @@
 # shellcheck shell=bash
-# Provides Rust's standard library for other platforms. Source it from the repository's root.
+# Provides other versions and targets of Rust. Source it from the repository's root.
 
 # use_rust_target TARGET...: makes `cargo` and `rustc` on PATH able to compile for every TARGET.
 #
 # Keeps the current toolchain if it has the targets, and otherwise installs conda-forge's under
 # target/tools. That is another compiler version, so give cargo a target directory of its own.
 use_rust_target() {
-  local version=1.94.0 prefix=$PWD/target/tools/rust action=create packages=() host target
-  has_rust_target rustc "$@" && return
-  if ! has_rust_target "$prefix/bin/rustc" "$@"; then
+  has_rust_target rustc "$@" || use_rust_version 1.94.0 "$@"
+}
+
+# use_rust_version VERSION [TARGET...]: puts conda-forge's build of that compiler on PATH.
+use_rust_version() {
+  local version=$1 prefix=$PWD/target/tools/rust-$1 action=create packages=() host target
+  shift
+  host=$(rustc --print host-tuple)
+  if ! has_rust_target "$prefix/bin/rustc" "$host" "$@"; then
     if ! command -v micromamba > /dev/null; then
-      echo "$0: a Rust target is missing; run \`rustup target add $*\`, or install micromamba" >&2
+      echo "$0: install micromamba to fetch Rust $version${1:+, or run \`rustup target add $*\`}" >&2
       return 2
     fi
-    host=$(rustc --print host-tuple)
     for target in "$host" "$@"; do packages+=("rust-std-$target=$version"); done
     [ ! -d "$prefix/conda-meta" ] || action=install
     # The dependencies are a C toolchain, which the system already has.

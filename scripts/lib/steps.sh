@@ -15,10 +15,20 @@ trap cleanup EXIT
 
 die() { echo "$0: $*" >&2; exit 2; }
 
+need_tools() {
+  local tool
+  for tool in "$@"; do
+    command -v "$tool" > /dev/null || die "$tool is missing; run scripts/install-tools.sh"
+  done
+}
+
 # Prints the comment at the top of the script, and exits.
 usage() { sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$0"; exit 0; }
 
-# step NAME COMMAND...: runs a check and records its result. A failure does not end the script.
+has_failed=no
+
+# step NAME COMMAND...: runs a check and records its result. A failure does not end the script, but
+# sets `has_failed`.
 step() {
   local name=$1 result=ok status times real user system TIMEFORMAT='%0R %0U %0S'
   shift
@@ -29,7 +39,7 @@ step() {
   (time { (set -e; "$@") > >(tee "$times.log") 2>&1; }) 2> "$times"
   status=$?
   set -e
-  ((status == 0)) || { result=FAILED; echo "${times##*/}.log $name" >> "$scratch/failed"; }
+  ((status == 0)) || { result=FAILED has_failed=yes; echo "${times##*/}.log $name" >> "$scratch/failed"; }
   read -r real user system <<< "$(tail -n 1 "$times")"
   printf '%5d s  %5d s of CPU  %-6s  %s\n' "$real" $((user + system)) "$result" "$name" \
     | tee -a "$scratch/steps"
@@ -72,5 +82,5 @@ summary() {
 }
 
 stop_if_failed() {
-  ! grep -q FAILED "$scratch/steps" || summary
+  [ "$has_failed" = no ] || summary
 }

@@ -1,0 +1,159 @@
+# shellcheck shell=bash disable=SC2154 # build.sh and steps.sh are sourced first
+# The suites of scripts/test-full.sh. Each has a line in that script's help, its `tools` for
+# scripts/install-tools.sh, and up to three functions:
+#
+#   build_SUITE   builds what its tests need, in the background
+#   test_SUITE    runs in the foreground, and must not wait for Cargo's lock
+#   check_SUITE   runs in the background after all builds, and must not depend on real time
+
+declare -A tools
+root_options=()
+
+# Ignored tests that no suite selects by this route: benchmarks, long runs and mixed versions.
+excluded='test(/is_measured|long_run_of|mixed_versions/)'
+
+# nextest_build LIST SELECTION...: builds tests for `nextest_run`.
+nextest_build() {
+  [ -s "$scratch/cargo.json" ] \
+    || cargo metadata --format-version 1 --locked --all-features > "$scratch/cargo.json"
+  cargo nextest list --locked -p weft-features "${@:2}" --list-type binaries-only --message-format json \
+    > "$scratch/$1.json"
+}
+
+# nextest_run LIST FILTER [OPTION...]
+nextest_run() {
+  local filter="($2) and not $excluded"
+  ((${#root_options[@]} == 0)) || filter+=' and not test(/netns|from_a_pid_namespace/)'
+  cargo nextest run --cargo-metadata "$scratch/cargo.json" --binaries-metadata "$scratch/$1.json" \
+    --profile integration -E "$filter" "${@:3}"
+}
+
+# Builds target/debug/weft. `--examples` makes Cargo apply the features of test builds.
+compile_agent() {
+  step "build the agent" cargo build --locked -p weft-features -p weft-agent --bin weft --examples
+}
+
+tools[lint]="actionlint cargo-deny node python3 shellcheck"
+test_lint() {
+  step "lint: formatting, scripts and licences" scripts/lint.sh files
+  step "lint: Python package" scripts/test-python.sh lint
+  step "lint: Redis clients and other Python" scripts/test-clients.sh lint
+  step "lint: dashboard" scripts/test-dashboard.sh lint
+  step "lint: browser store" scripts/test-browser.sh lint
+}
+
+tools[clippy]=""
+check_clippy() {
+  step "clippy" scripts/lint.sh clippy
+  step "clippy: layers and conventions" scripts/lint.sh tidy
+}
+
+tools[agents]="root cargo-nextest curl faketime memcached nats-server openssl prometheus qemu
+  redis-server script systemd-analyze valgrind"
+build_agents() { step "agents: build" nextest_build agents -p weft-agent --tests; }
+test_agents() { step "agents" nextest_run agents 'not test(::released::)' --run-ignored only; }
+
+tools[servers]="cargo-nextest curl kcat mariadbd memcached nats-server nginx openssl postgres
+  redis-server varnishd weed"
+build_servers() {
+  step "servers: build" nextest_build servers --package=weft-{broker,resp,store} \
+    --test={brokers,differential,sinks,stores}
+}
+test_servers() { step "servers" nextest_run servers 'all()'; }
+
+tools[compat]="cargo-nextest redis-server"
+build_compat() {
+  step "compat: build" nextest_build compat --package=weft-{agent,compat} --test={compat,process}
+  step "compat: build the latest release" scripts/compat.sh build latest
+}
+test_compat() {
+  step "compat: files and names" nextest_run compat 'binary(compat) or test(::released::)' --run-ignored all
+  step "compat: mixed versions" scripts/compat.sh test latest
+}
+
+tools[python]="python3 redis-server"
+build_python() {
+  compile_agent
+  step "python: build the wheel" scripts/test-python.sh install
+}
+test_python() { step "python" scripts/test-python.sh test; }
+
+tools[sweeps]=""
+check_sweeps() { step "sweeps" scripts/test-sweeps.sh; }
+
+tools[clients]="root node prometheus-redis-exporter python3 redis-server"
+build_clients() { compile_agent; }
+test_clients() { step "clients" scripts/test-clients.sh test "${root_options[@]}"; }
+
+tools[browsers]="root chromium firefox-esr node redis-server"
+build_browsers() { compile_agent; }
+test_browsers() {
+  step "browsers: dashboard" scripts/test-dashboard.sh test "${root_options[@]}"
+  step "browsers: store" scripts/test-browser.sh test bench
+}
+
+tools["old-releases"]=""
+build_old_releases() { step "old-releases: build" scripts/compat.sh build older; }
+test_old_releases() { step "old-releases" scripts/compat.sh test older; }
+
+tools[docs]="cargo-nextest mdbook postgres redis-server"
+build_docs() {
+  compile_agent
+  step "docs: build the manual's tests" nextest_build manual -p weft-manual --tests
+  step "docs: build the examples" cargo build --locked --workspace --exclude weft-sim --examples
+}
+test_docs() {
+  step "docs: manual" nextest_run manual 'all()'
+  step "docs: web site" scripts/docs.sh site
+  step "docs: examples" run_examples
+  step "docs: demo" timeout 300 target/debug/weft demo
+  # Doctests cannot be built ahead, and they start real meshes, so this does wait for the lock.
+  step "docs: doctests" run_tests --workspace --exclude weft-sim --doc -- --quiet --test-threads 4
+}
+check_docs() { step "docs: rustdoc" scripts/lint.sh rustdoc; }
+run_examples() {
+  local source
+  for source in examples/*.rs store/examples/*.rs; do
+    # An integration test runs the tutorial's server.
+    [ "$source" = examples/tutorial.rs ] || timeout 120 "target/debug/examples/$(basename "$source" .rs)"
+  done
+}
+
+tools[benchmarks]="root cargo-nextest nats-server redis-server"
+build_benchmarks() {
+  # Every package that has no other suite, so that a new one is tested by default.
+  step "benchmarks: build" nextest_build benchmarks --workspace "${libraries[@]/--package/--exclude}" \
+    --exclude=weft-{agent,cache-interleaved,compat,manual,mesh,sim,tidy} --tests
+}
+test_benchmarks() { step "benchmarks" nextest_run benchmarks 'all()'; }
+
+tools[platforms]="cargo-nextest ip jq shasum skopeo umoci vagrant"
+build_platforms() {
+  compile_agent
+  # The code that replaces Linux's interfaces on macOS. It must not replace target/debug/weft.
+  CARGO_BUILD_BUILD_DIR=$CARGO_TARGET_DIR step "platforms: build the portable agent" \
+    nextest_build portable -p weft-agent --test process --features weft-agent/portable --target-dir target/portable
+}
+test_platforms() {
+  step "platforms: portable agent" nextest_run portable \
+    'test(/portability|strong::cli::supervision|process_start_time|embedded_admin/)'
+  step "platforms: archive, .deb and image" scripts/check-release.sh --binary target/debug/weft
+  step "platforms: Vagrantfile" scripts/lint.sh vagrant
+}
+check_platforms() {
+  step "platforms: macOS" scripts/check-macos.sh
+  step "platforms: smaller feature sets" scripts/lint.sh features
+  step "platforms: packaged crates" scripts/check-packages.sh
+}
+
+tools[interleavings]="cargo-nextest"
+build_interleavings() { step "interleavings: build" nextest_build interleavings -p weft-cache-interleaved --tests; }
+test_interleavings() { step "interleavings" nextest_run interleavings 'all()'; }
+
+# shellcheck disable=SC2034 # read by scripts/test-full.sh
+tools[simulator]="valgrind"
+check_simulator() {
+  step "simulator: build and scripted tests" scripts/test-simulator.sh scripted
+  step "simulator: instructions per received record" scripts/receiver-cost.sh
+  step "simulator: seeds and injected bugs" scripts/test-simulator.sh seeds
+}
