@@ -33,20 +33,21 @@ sweep() {
   done
   ((count > 0)) || die "--seeds must be at least 1"
   export TEST_SEEDS=$from..$((from + count))
-  echo "TEST_SEEDS=$TEST_SEEDS"
   exec scripts/test-sweeps.sh "$directory"
 }
 
 case ${1-} in
-  -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$0"; exit 0 ;;
+  -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' scripts/campaign.sh; exit 0 ;;
   properties)
+    [[ $# -le 2 && ${2-0} =~ ^[0-9]+$ ]] || die "expected properties [SEED] (see --help)"
     export PROPTEST_RNG_SEED=${2-$RANDOM$RANDOM$RANDOM}
     echo "seed: $PROPTEST_RNG_SEED"
     exec cargo test --locked --lib --test hostile
     ;;
 esac
 
-if [ "${TEST_SEEDS:-all}" != all ]; then
+if [ -n "${TEST_SEEDS-}" ]; then
+  [ "$TEST_SEEDS" != all ] || die "a campaign has no fixed seeds; unset TEST_SEEDS, or give it a range"
   [[ " $* " != *" --seeds"* && " $* " != *" --from"* ]] || die "unset TEST_SEEDS to use --seeds or --from"
   read -ra options <<< "$(seed_options "$TEST_SEEDS")"
   set -- "$@" "${options[@]}"
@@ -54,6 +55,8 @@ fi
 case ${1-} in
   redis) sweep resp/src "${@:2}" ;;
   sinks) sweep broker/src/sink "${@:2}" ;;
+  '' | -* | causal | churn | help | operations | plants | receive | regions | restarts | scale | strong) ;;
+  *) die "unknown simulation: $1 (see --help)" ;;
 esac
 
 host=$(rustc --print host-tuple)

@@ -22,7 +22,7 @@ only=
 releases=()
 for arg in "$@"; do
   case $arg in
-    build | test) only=$arg ;;
+    build | test) only+=$arg ;;
     latest) releases+=("${RELEASES[0]}") ;;
     older) releases+=("${RELEASES[@]:1}") ;;
     -h | --help) usage ;;
@@ -38,6 +38,10 @@ done
 build() (
   release=$1
   directory=$PWD/target/compat/$release
+  mkdir -p "$directory"
+  # Waits for another run that is building it.
+  exec 9> "$directory/lock"
+  flock 9
   [ ! -x "$directory/weft" ] || return 0
 
   git cat-file -e "$release" || die "commit $release is missing; run git fetch --unshallow"

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Checks for the tools of scripts/test-full.sh. As root on Debian, installs the missing ones.
+# Installs the missing tools of scripts/test-full.sh, most of them from Debian and the others under
+# target/tools. Without root, it lists the Debian packages to install.
 #
 #   scripts/install-tools.sh [TOOL...]   by default all
 #
-# Exit codes: 0 all tools are present, 2 a tool is unknown, or missing and cannot be installed.
+# Exit codes: 0 all tools are present, any other a tool is unknown or could not be installed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -29,6 +30,7 @@ for tool in "$@"; do
   case $tool in
     chromium | curl | faketime | firefox-esr | iptables | jq | kcat | openssl | shellcheck | skopeo \
       | umoci | vagrant | valgrind) need "$tool" "$tool" ;;
+    -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' scripts/install-tools.sh; echo "Tools: ${known[*]}"; exit ;;
     groupadd) need groupadd passwd ;;
     ip) need ip iproute2 ;;
     mariadbd) need mariadbd mariadb-server-core; need my_print_defaults mariadb-client-core ;;

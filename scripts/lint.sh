@@ -74,7 +74,7 @@ check_rustdoc() {
 for check in "$@"; do
   case $check in
     files | vagrant | tidy | clippy | features | rustdoc | advisories) "check_$check" ;;
-    -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$0" ;;
+    -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' scripts/lint.sh ;;
     *) echo "$0: unknown check: $check (see --help)" >&2; exit 2 ;;
   esac
 done

@@ -23,7 +23,7 @@ for arg in "$@"; do
   case $arg in
     install | lint | test) steps+=("$arg") ;;
     --no-root) root=no ;;
-    -h | --help) sed -n '2,10s/^# \{0,1\}//p' "$0"; exit 0 ;;
+    -h | --help) usage ;;
     *) die "unknown argument: $arg (see --help)" ;;
   esac
 done

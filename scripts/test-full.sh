@@ -22,7 +22,7 @@
 #   --no-root   omits the tests that need root, and says so
 #   --list      prints the names of the suites
 #
-# As root on Debian, it installs the tools that the selected suites need. Otherwise it lists them.
+# It installs the tools of the selected suites. Without root, it lists missing Debian packages.
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -54,7 +54,7 @@ RUNS
 for part in "$@"; do
   case $part in
     scripted | seeds) "$part" ;;
-    -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$0" ;;
+    -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' scripts/test-simulator.sh ;;
     *) echo "$0: unknown argument: $part (see --help)" >&2; exit 2 ;;
   esac
 done

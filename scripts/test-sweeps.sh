@@ -40,8 +40,11 @@ for file in $files; do
     filters+=("$filter")
   done
 done
-{
-  (($# > 0)) || list_tests --ignored --skip with_1000_peers < "$scratch/programs"
-  list_tests "${filters[@]}" < "$scratch/programs"
-} | run_listed "$cores"
+run() {
+  (($# > 0)) || list_tests --ignored --skip with_1000_peers < "$scratch/programs" > "$scratch/sweeps"
+  list_tests "${filters[@]}" < "$scratch/programs" >> "$scratch/sweeps"
+  run_listed "$cores" < "$scratch/sweeps"
+}
+step "TEST_SEEDS=$TEST_SEEDS" run "$@"
 report_tests
+[ "$has_failed" = no ]

@@ -11,8 +11,10 @@
 #   --lib         only its unit tests
 #   --test NAME   only this integration test, which may be one that needs servers
 #   --ignored     only the tests that are slow, or need root or another program
+#   --nocapture   also prints the output of tests that pass
 #
 # TEST_SEEDS=17..20 gives every sweep these seeds, and TEST_SEEDS=all runs long sweeps in full.
+# Either raises the time limit of a test from four minutes to a day.
 # Exit codes: 0 all passed, 1 a check failed or no test ran, 2 a wrong argument or a missing tool.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -20,12 +22,13 @@ source scripts/lib/build.sh
 source scripts/lib/steps.sh
 source scripts/lib/tests.sh
 
-selection='' filter='' target='' ignored=''
+selection='' filter='' targets=() ignored=''
 while (($# > 0)); do
   case $1 in
-    --lib) target=$1 ;;
-    --test) (($# > 1)) || die "--test needs a name (see --help)"; target=$1=$2; shift ;;
+    --lib) targets+=("$1") ;;
+    --test) (($# > 1)) || die "--test needs a name (see --help)"; targets+=("$1=$2"); shift ;;
     --ignored) ignored=$1 ;;
+    --nocapture) export RUST_TEST_NOCAPTURE=1 ;;
     --no-root) ;; # this tier never needs root
     -h | --help) usage ;;
     -*) die "unknown option: $1 (see --help)" ;;
@@ -52,7 +55,7 @@ build_unit_tests() {
 builds() { step "build the unit tests" build_unit_tests; }
 
 test_tier() {
-  [ -z "$filter$target$ignored" ] || die "filters and options need a package (see --help)"
+  [ -z "$filter${targets[*]-}$ignored" ] || die "filters and options need a package (see --help)"
   if [ "$selection" = quick ]; then
     builds
   else
@@ -71,7 +74,7 @@ test_tier() {
 }
 
 test_package() {
-  local package=weft-${selection#weft-} packages options=("${target:---tests}")
+  local package=weft-${selection#weft-} packages options=("${targets[@]:---tests}")
   packages=$(sed -n 's/^name = "weft-\(.*\)"/\1/p' Cargo.lock | xargs)
   [[ " $packages " == *" ${package#weft-} "* ]] || die "unknown package: $selection (known: $packages)"
   [ "$package" != weft-python ] || die "pytest tests this package; run scripts/test-full.sh python"
@@ -79,15 +82,15 @@ test_package() {
   # A new commit would otherwise rebuild the agent.
   export WEFT_COMMIT=${WEFT_COMMIT-dev}
   unset CARGO_INCREMENTAL
-  build package -p "$package" "${options[@]}" --config scripts/incremental.toml || exit 1
-  local status=0
-  run package $((cores + 1)) || status=1
+  step "build $package" build package -p "$package" "${options[@]}" --config scripts/incremental.toml
+  [ "$has_failed" = no ] || exit 1
+  step "test $package" run package $((cores + 1))
   report_tests
   if grep -q ^skipped "$scratch/results" && ! grep -qv ^skipped "$scratch/results"; then
     echo "$0: every matching test is ignored; add --ignored to run them" >&2
-    status=1
+    exit 1
   fi
-  return $status
+  [ "$has_failed" = no ]
 }
 
 case $selection in

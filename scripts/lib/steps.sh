@@ -4,14 +4,30 @@
 
 scratch=$(mktemp -d)
 touch "$scratch/steps" "$scratch/failed"
+
+# end_children PID: ends the descendants of a process.
+end_children() {
+  local child
+  for child in $(pgrep -P "$1" 2> /dev/null); do
+    # Stopped, it cannot replace the children that end.
+    kill -STOP "$child" 2> /dev/null || continue
+    end_children "$child"
+    { kill "$child" && kill -CONT "$child"; } 2> /dev/null || true
+  done
+}
+
 cleanup() {
   local file
+  # A signal to this process alone leaves the current step running.
+  [ -z "${current_step-}" ] || end_children $$
   for file in "$scratch"/*.pid; do
     [ ! -f "$file" ] || kill -- "-$(cat "$file")" 2> /dev/null || true
   done
   rm -rf "$scratch"
 }
 trap cleanup EXIT
+# Bash would go on to the next step if the current one handles Ctrl-C itself, as pytest does.
+trap 'exit 130' INT
 
 die() { echo "$0: $*" >&2; exit 2; }
 
@@ -23,7 +39,7 @@ need_tools() {
 }
 
 # Prints the comment at the top of the script, and exits.
-usage() { sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$0"; exit 0; }
+usage() { sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "scripts/${0##*/}"; exit 0; }
 
 has_failed=no
 
@@ -36,8 +52,10 @@ step() {
   times=$(mktemp "$scratch/times.XXXXXX")
   # Bash ignores `set -e` inside a condition, so the status is read afterwards.
   set +e
+  current_step=$name
   (time { (set -e; "$@") > >(tee "$times.log") 2>&1; }) 2> "$times"
   status=$?
+  current_step=
   set -e
   ((status == 0)) || { result=FAILED has_failed=yes; echo "${times##*/}.log $name" >> "$scratch/failed"; }
   read -r real user system <<< "$(tail -n 1 "$times")"
@@ -52,7 +70,7 @@ start() {
   set -m
   (
     set +m
-    sh -c 'if command -v chrt; then chrt --idle --pid 0 $PPID; else renice 19 -p $PPID; fi' > /dev/null
+    sh -c 'if command -v chrt; then chrt --idle --pid 0 $PPID; else renice 19 -p $PPID; fi' > /dev/null || true
     "$1"
   ) > "$scratch/$1.log" 2>&1 < /dev/null &
   echo $! > "$scratch/$1.pid"

@@ -36,6 +36,7 @@ compile_agent() {
 tools[lint]="actionlint cargo-deny node python3 shellcheck"
 test_lint() {
   step "lint: formatting, scripts and licences" scripts/lint.sh files
+  step "lint: the test scripts report failures" scripts/test-scripts.sh
   step "lint: Python package" scripts/test-python.sh lint
   step "lint: Redis clients and other Python" scripts/test-clients.sh lint
   step "lint: dashboard" scripts/test-dashboard.sh lint
@@ -50,7 +51,10 @@ check_clippy() {
 
 tools[agents]="root cargo-nextest curl faketime memcached nats-server openssl prometheus qemu
   redis-server script systemd-analyze valgrind"
-build_agents() { step "agents: build" nextest_build agents -p weft-agent --tests; }
+build_agents() {
+  step "agents: build" nextest_build agents -p weft-agent --tests
+  step "agents: build the tutorial" cargo build --locked -p weft-features -p weft-mesh --example tutorial
+}
 test_agents() { step "agents" nextest_run agents 'not test(::released::)' --run-ignored only; }
 
 tools[servers]="cargo-nextest curl kcat mariadbd memcached nats-server nginx openssl postgres

@@ -34,36 +34,42 @@ list_tests() {
   while IFS='"' read -r directory program; do
     "$program" --list --format terse "$@" | while read -r name _; do
       printf '%s\0' "$directory" "$program" "${name%:}" "${ignored:---test}"
-    done
+    done || return 1
   done
 }
 
 # run_one DIRECTORY PROGRAM TEST MODE: runs a test, and prints its output only if it fails.
 run_one() {
-  local log=$scratch/$$.out command=("$2" --exact "$3" "$4") result=passed TIMEFORMAT='%1U %1S' times
+  local log=$scratch/$$.out command=("$2" --exact "$3" "$4") status=0 result times TIMEFORMAT='%1U %1S'
   # macOS has no `timeout`.
   ! command -v timeout > /dev/null || command=(timeout --foreground "$test_seconds_max" "${command[@]}")
   cd "$1" || return 1
-  { time "${command[@]}" > "$log" 2>&1 < /dev/null; } 2> "$log.times" || result=failed
+  { time "${command[@]}" > "$log" 2>&1 < /dev/null; } 2> "$log.times" || status=$?
   while read -r; do times=$REPLY; done < "$log.times"
-  [ $result = failed ] || [[ $(< "$log") == *'test result: ok. 1 passed'* ]] || result=skipped
+  case "$status $(< "$log")" in
+    '0 '*'test result: ok. 1 passed'*) result=passed ;;
+    '0 '*'test result: ok. 0 passed; 0 failed; 1 ignored'*) result=skipped ;;
+    '124 '*) result=failed; echo "timed out at the limit of $test_seconds_max s" >> "$log" ;;
+    *) result=failed ;;
+  esac
   echo "$result $times ${2##*/} $3" >> "$scratch/results"
   if [ $result = failed ]; then
     printf '\nFAILED after %d s: %s --exact %s\n%s\n' "$SECONDS" "$2" "$3" "$(cat "$log")"
     return 1
   fi
-  printf .
+  if [ "${RUST_TEST_NOCAPTURE:-0}" = 0 ]; then printf .; else cat "$log"; fi
 }
 export -f run_one
 
 # run_listed CONCURRENCY: runs the tests that `list_tests` printed.
 run_listed() {
-  local tests
+  local tests status=0
   tests=$(mktemp "$scratch/tests.XXXXXX")
   cat > "$tests"
-  [ -s "$tests" ] || die "no test matches; check the filter"
-  xargs -0 -n 4 -P "$1" bash -c 'run_one "$@"' bash < "$tests"
+  [ -s "$tests" ] || die "found no test to run"
+  xargs -0 -n 4 -P "$1" bash -c 'run_one "$@"' bash < "$tests" || status=1
   echo
+  return $status
 }
 
 # Prints the tests that took the most CPU time, and the totals.
