@@ -247,7 +247,7 @@ impl Call for LeaseCall<'_> {
         let result = self.publish(|| publisher.try_reserve(1, Priority::Normal));
         self.is_finished |= result != Err(PublishError::Backpressure);
         if let Err(error @ PublishError::TooManyLeases { .. }) = &result {
-            let error = format_args!("{error}; revoke leases, or shorten their lifetimes");
+            let error = format!("{error}; revoke leases, or shorten their lifetimes");
             self.target.registry.note_refusal("lease grants", &error);
         }
         result
