@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the fuzz targets under libFuzzer, with assertions and overflow checks.
 #
-#   scripts/fuzz.sh SECONDS [TARGET...]   each target for so long; by default all in fuzz/corpus
+#   scripts/fuzz.sh SECONDS [TARGET...]   runs each target for SECONDS; by default all in fuzz/corpus
 #
 # Needs a C++ compiler. New inputs stay in target/fuzz/corpus, and failing ones in fuzz/artifacts.
 # Exit codes: 0 no finding, 1 a finding or a failed build, 2 a wrong argument.
