@@ -118,6 +118,8 @@ impl<V> From<V> for Answer<V> {
 pub(crate) enum FillMode {
     /// Stored with the given options.
     Options(EntryOptions),
+    /// From a loader that cannot pass options. Stored with the tags of the value that it replaces.
+    Plain(Box<[u32]>),
     /// Stored with the tags of the value that it renews, and an optional time to live.
     Renewed(Box<[u32]>, Option<Duration>),
     /// Received from another peer, with its tags and remaining time to live. That peer's load began
@@ -135,7 +137,7 @@ impl FillMode {
         match self {
             Self::Options(options) => Self::Options(options.or_ttl(ttl)),
             Self::Renewed(tags, existing) => Self::Renewed(tags, existing.or(Some(ttl))),
-            Self::Remote { .. } | Self::RemoteUncached | Self::Uncached => self,
+            Self::Plain(_) | Self::Remote { .. } | Self::RemoteUncached | Self::Uncached => self,
         }
     }
 
@@ -143,7 +145,9 @@ impl FillMode {
     pub(super) fn has_tags(&self) -> bool {
         match self {
             Self::Options(options) => options.has_tags(),
-            Self::Renewed(tags, _) | Self::Remote { tags, .. } => !tags.is_empty(),
+            Self::Plain(tags) | Self::Renewed(tags, _) | Self::Remote { tags, .. } => {
+                !tags.is_empty()
+            }
             // The other peer did not send the tags.
             Self::RemoteUncached => true,
             Self::Uncached => false,

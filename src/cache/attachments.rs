@@ -4,28 +4,35 @@
 //! [unattached](Ticket::unattached), because a load of the new value might attach others.
 
 use weft_cache::{EntryMeta, Ticket, Usage};
+use weft_proto::id::KeyHash;
 
 use super::Shared;
 use crate::bugs::StalenessBug;
+use crate::log;
 use crate::publish::EntryOptions;
 
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
-    /// Calls `store` with the metadata of a loaded value whose predecessor had the tags `kept`.
+    /// Calls `store` with the ticket and metadata of a loaded value whose predecessor had the tags
+    /// `kept`. `options` is `None` if the call has no way to pass any.
     #[inline]
     pub(super) fn with_load_meta<R>(
         &self,
-        (options, kept): (&EntryOptions, &[u32]),
-        ticket: Ticket,
-        store: impl FnOnce(EntryMeta<'_>) -> R,
+        (options, kept): (Option<&EntryOptions>, &[u32]),
+        (ticket, hash): (Ticket, KeyHash),
+        store: impl FnOnce(Ticket, EntryMeta<'_>) -> R,
     ) -> R {
+        let (could_attach, none) = (options.is_some(), EntryOptions::new());
+        let options = options.unwrap_or(&none);
         let lease = |name: &[u8]| self.store.lease_tag(name, ticket);
         options.with_meta(&self.publisher, lease, |meta| {
             if options.has_tags() {
                 self.store.note_usage(Usage::LoadsAttach);
+                self.store.note_usage(Usage::WritesOmit);
             } else if !options.states_tags() {
-                return store(EntryMeta { tags: kept, ..meta });
+                let ticket = self.store.ticket_for_load(ticket, (hash, kept), could_attach);
+                return store(ticket, EntryMeta { tags: kept, ..meta });
             }
-            store(meta)
+            store(ticket, meta)
         })
     }
 
@@ -34,7 +41,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     pub(super) fn with_write_meta<R>(
         &self,
         (options, kept): (&EntryOptions, &[u32]),
-        ticket: Ticket,
+        (ticket, hashes): (Ticket, impl Iterator<Item = KeyHash>),
         store: impl FnOnce(Ticket, EntryMeta<'_>) -> R,
     ) -> R {
         let lease = |name: &[u8]| self.store.lease_tag(name, ticket);
@@ -45,8 +52,22 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             if options.states_tags() || StalenessBug::StripsAttachments.is_injected() {
                 return store(ticket, meta);
             }
-            self.store.note_usage(Usage::Unattached);
-            store(ticket.unattached(), EntryMeta { tags: kept, ..meta })
+            store(
+                self.store.ticket_for_write(ticket, hashes, kept),
+                EntryMeta { tags: kept, ..meta },
+            )
         })
+    }
+
+    pub(super) fn warn_of_unreached_values(&self) {
+        if self.store.take_unreached() {
+            let namespace = self.namespace.name.clone();
+            log::warn!(
+                %namespace,
+                "this cache is invalidated by tag, cascade or lease, but also stores values without \
+                 any, which may then stay stale; if they need one, attach it in every loader (in \
+                 Rust, with `get_or_load_with` or `fill_with_options`)"
+            );
+        }
     }
 }

@@ -227,8 +227,9 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         });
         let store_all =
             |ticket, meta: EntryMeta<'_>| store.write_all(ticket, changes.collect(), meta);
-        let stored = cache.shared.with_write_meta((options, &self.kept_tags), *ticket, store_all);
         let hashes = keys.iter().map(|(hash, _)| *hash);
+        let fenced = (*ticket, hashes.clone());
+        let stored = cache.shared.with_write_meta((options, &self.kept_tags), fenced, store_all);
         let written =
             Written::from(stored.inspect_err(|&error| cache.shared.trace_write(hashes, error)));
         if self.publish() { written } else { Written::Unpublished }

@@ -569,6 +569,7 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
     }
 
     fn housekeep(&self) -> Duration {
+        self.warn_of_unreached_values();
         self.store.housekeep()
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
-use weft_cache::flight::{self, Flights, LoadFailure, Loads, Observer};
+use weft_cache::flight::{self, Brought, Flights, LoadFailure, Loads, Observer};
 use weft_cache::{EntryMeta, Store, Ticket, Usage};
 use weft_proto::id::KeyHash;
 
@@ -22,7 +22,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Concurrent calls for one key share a single load and receive its value or its error
     /// (single-flight). Loads affect only the local cache and are never published.
     ///
-    /// A value that replaces a stale one keeps its tags, dependencies and lease.
+    /// A value that replaces a stale one keeps its tags, dependencies and lease, but the loader
+    /// cannot attach any. Read keys that have some with [`get_or_load_with`](Self::get_or_load_with).
     ///
     /// # Examples
     ///
@@ -112,7 +113,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     {
         self.wait_for_fetch(hash, key).await;
         let kept = self.shared.store.tags_to_keep(hash, key);
-        let load = move || loader().map_ok(|value| Answer::from(value).into_load_result(kept));
+        let load =
+            move || loader().map_ok(|value| Brought { value, options: FillMode::Plain(kept) });
         let trace = LoadTrace::current(self.namespace());
         Ok(flight::load(&self.shared, hash, key, move || trace.run(load)).await?)
     }
@@ -277,7 +279,9 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         // A value from another peer may predate the load, and so be too stale for callers that
         // joined late.
         let predates_load = matches!(&mode, FillMode::Remote { age, .. } if !age.is_zero());
-        let needs_validation = mode.has_tags() || predates_load && self.store.is_bounded();
+        let needs_validation = mode.has_tags()
+            || self.store.has_usage(Usage::Stripped)
+            || predates_load && self.store.is_bounded();
         if self.rejects_values() {
             return needs_validation;
         }
@@ -285,7 +289,7 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
             FillMode::Remote { tags, age, .. } => {
                 let Some(ticket) = self.store.backdate(ticket, *age) else { return true };
                 if !tags.is_empty() {
-                    self.store.note_usage(Usage::LoadsAttach);
+                    self.store.note_usage(Usage::WritesOmit);
                 }
                 self.store.ticket_for_copy(ticket, tags)
             }
@@ -293,14 +297,21 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
             _ => ticket,
         };
         let value = value.clone();
-        let store = |meta: EntryMeta<'_>| self.store.fill(ticket, hash, key, value, meta);
+        let store = |ticket, meta: EntryMeta<'_>| self.store.fill(ticket, hash, key, value, meta);
         // A rejected fill is not an error: the waiting callers still receive the value.
         let stored = match mode {
             FillMode::Uncached => return false,
             FillMode::RemoteUncached => return true,
-            FillMode::Options(options) => self.with_load_meta((&options, &[]), ticket, store),
+            FillMode::Options(options) => {
+                self.with_load_meta((Some(&options), &[]), (ticket, hash), store)
+            }
+            FillMode::Plain(kept) => self.with_load_meta((None, &kept), (ticket, hash), store),
+            FillMode::Remote { tags, ttl, .. } if !tags.is_empty() => {
+                store(ticket, EntryMeta { tags: &tags, ttl, refused: None })
+            }
             FillMode::Renewed(tags, ttl) | FillMode::Remote { tags, ttl, .. } => {
-                store(EntryMeta { tags: &tags, ttl, refused: None })
+                let ticket = self.store.ticket_for_load(ticket, (hash, &tags), true);
+                store(ticket, EntryMeta { tags: &tags, ttl, refused: None })
             }
         };
         stored.unwrap_or_else(|error| self.trace_fill(hash, error));

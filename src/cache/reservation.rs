@@ -4,7 +4,7 @@
 use std::fmt;
 
 use smallvec::SmallVec;
-use weft_cache::{Store, Ticket};
+use weft_cache::{EntryMeta, Store, Ticket};
 use weft_proto::id::KeyHash;
 
 use super::counted::OperationHandle;
@@ -94,7 +94,7 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     /// weight, the cache's [drop backlog](crate::Cache#dropping-values) is full, or the peer has
     /// left the mesh.
     pub fn fill(self, value: V) -> bool {
-        self.fill_with_options(value, &EntryOptions::new())
+        self.finish(value, None)
     }
 
     /// Like [`fill`](Self::fill), with a time to live, tags or leases for the entry.
@@ -102,6 +102,10 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     /// Also returns `false` if a tag was invalidated after the reservation, the options are
     /// [invalid](EntryOptions::check), or a lease has not been active since the reservation.
     pub fn fill_with_options(self, value: V, options: &EntryOptions) -> bool {
+        self.finish(value, Some(options))
+    }
+
+    fn finish(self, value: V, options: Option<&EntryOptions>) -> bool {
         let FencedKey { shared, key, hash, ticket, kept_tags } = &self.fenced;
         if !self.is_key_valid || shared.rejects_values() {
             // Drop the reservation first: the value's destructor must run last.
@@ -110,8 +114,8 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
             return false;
         }
         let store =
-            |meta: weft_cache::EntryMeta<'_>| shared.store.fill(*ticket, *hash, key, value, meta);
-        let stored = shared.with_load_meta((options, kept_tags), *ticket, store);
+            |ticket, meta: EntryMeta<'_>| shared.store.fill(ticket, *hash, key, value, meta);
+        let stored = shared.with_load_meta((options, kept_tags), (*ticket, *hash), store);
         stored.inspect_err(|&error| shared.trace_fill(*hash, error)).is_ok()
     }
 

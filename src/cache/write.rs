@@ -10,6 +10,7 @@
 //! commit.
 
 use std::fmt;
+use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -357,7 +358,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         };
         let store =
             |ticket, meta: EntryMeta<'_>| shared.store.write(ticket, *hash, key, value, meta);
-        let stored = shared.with_write_meta((options, kept_tags), *ticket, store);
+        let stored = shared.with_write_meta((options, kept_tags), (*ticket, once(*hash)), store);
         let written =
             Written::from(stored.inspect_err(|&error| shared.trace_write([*hash], error)));
         let push = push.filter(|_| written == Written::Stored);

@@ -56,7 +56,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         L: Future<Output = Result<V, E>>,
     {
         // This write cannot name tags, even in a cache whose other writes do.
-        self.shared.store.note_usage(Usage::LoadsAttach);
+        self.shared.store.note_usage(Usage::WritesOmit);
         let write = self.begin_write(key).await?;
         if self.announces_writes() {
             // A failure is counted and logged. Boxing keeps this future small for other caches.

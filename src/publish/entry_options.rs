@@ -29,6 +29,9 @@ enum Tag {
 /// is then also removed by any tag invalidation, cascade or end of a lease in its cache, because a
 /// load might have attached it. That does not apply while only writes have attached anything.
 ///
+/// Attachments belong to one peer's copy, so set them in the loader too. A cache logs a warning if
+/// it is invalidated through attachments that some of its values may lack.
+///
 /// # Examples
 ///
 /// ```

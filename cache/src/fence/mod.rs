@@ -12,7 +12,7 @@
 //! | Hash bucket | A key invalidation or a write | Removed under the same lock |
 //! | Hash shard (of the protocol) | A flush; a clear stamps all of them | Dead at once |
 //! | Tag and its bucket | A tag invalidation | Dead at once |
-//! | Unattached entries | A tag invalidation, or the end of a lease | Dead at once |
+//! | Unattached or bare entries | A tag invalidation, or the end of a lease | Dead at once |
 //! | Prefix or pattern | Its invalidation | Dead at once |
 //!
 //! Hash bucket stamps are written and compared under the lock of the bucket's shard (see `store`).
@@ -46,7 +46,7 @@ use unattached::UnattachedStamp;
 
 pub(super) use changed_keys::ChangedKeys;
 pub use freeze::Frozen;
-pub(super) use unattached::Unattached;
+pub(super) use unattached::{Reach, Unattached};
 
 /// Number of hash bits that select a fence bucket.
 const BUCKET_BITS: u32 = if INTERLEAVED { 4 } else { 16 };
@@ -62,11 +62,13 @@ const TAG_BUCKETS: usize = if INTERLEAVED { 4 } else { 1 << 16 };
 /// The distance between consecutive fence numbers. The low bits of a ticket's number, and so of its
 /// entry's, are marks. They change the result of no comparison with a stamp, so hits need not mask
 /// them, and they take no space in an entry.
-pub(super) const SEQ_STEP: u64 = 4;
+pub(super) const SEQ_STEP: u64 = 8;
 /// Marks a value from another region.
 const OTHER_REGION: u64 = 1;
 /// Marks a value whose tags are unknown.
 const UNATTACHED: u64 = 2;
+/// Marks a value that is presumed to have no other tags, until the store finds otherwise.
+const BARE: u64 = 4;
 
 /// The fence's counter at the start of a load or write, used to detect later invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +97,10 @@ impl Ticket {
     /// Marks the value's tags as unknown, so that the invalidation of any tag removes it.
     pub const fn unattached(self) -> Self {
         Self { seq: self.seq | UNATTACHED, ..self }
+    }
+
+    pub(super) const fn bare(self) -> Self {
+        Self { seq: self.seq | BARE, ..self }
     }
 }
 
@@ -146,7 +152,8 @@ pub(super) struct Fence {
     buckets: Zeroed<AtomicU64>,
     hash_shards: Zeroed<AtomicU64>,
     tags: Zeroed<AtomicU64>,
-    unattached: UnattachedStamp,
+    unattached: UnattachedStamp<UNATTACHED>,
+    bare: UnattachedStamp<BARE>,
     /// The highest number that a new ticket gets. See `freeze`.
     ticket_max: CachePadded<AtomicU64>,
     /// The number of the latest prefix or pattern invalidation.
@@ -189,6 +196,7 @@ impl Fence {
             hash_shards: Zeroed::new(SHARDS)?,
             tags: Zeroed::new(TAG_BUCKETS)?,
             unattached: UnattachedStamp::default(),
+            bare: UnattachedStamp::default(),
             ticket_max: CachePadded::new(AtomicU64::new(freeze::THAWED)),
             latest_prefix: AtomicU64::new(0),
             pending: Mutex::new(PendingInvalidations::default()),
@@ -276,11 +284,12 @@ impl Fence {
     /// Invalidates a tag. Entries with the tag are dead when this returns.
     ///
     /// Returns `false` if the pending set is filling up and the next sweep should not wait.
-    pub(super) fn invalidate_tag(&self, tag: u32, unattached: Unattached) -> bool {
+    pub(super) fn invalidate_tag(&self, tag: u32, reach: Reach) -> bool {
         let mut pending = self.pending();
         let seq = self.advance();
         self.tags[tag as usize % TAG_BUCKETS].store(seq.0, Release);
-        self.unattached.stamp(unattached, seq);
+        self.unattached.stamp(reach.unattached, seq);
+        self.bare.stamp(reach.bare, seq);
         let added = pending.add_tag(tag, seq.0);
         self.publish_bulk(pending, seq, added)
     }
@@ -430,11 +439,12 @@ impl Fence {
     }
 
     /// Returns `true` if the hash shard of `hash` was invalidated after `since`, or if that number
-    /// is marked as unattached and those entries were.
+    /// is marked as unattached or bare and those entries were.
     #[inline]
     pub(super) fn flushed_since(&self, hash: KeyHash, since: u64) -> bool {
         self.hash_shards[shard_of(hash)].load(Acquire) > since
             || self.unattached.covers(hash, since)
+            || self.bare.covers(hash, since)
     }
 
     #[inline]

@@ -11,6 +11,7 @@
 //! `raw`). A bucket's fence stamp is written under the same lock as the removal it records, and is
 //! compared under the same lock as the fill it guards.
 
+mod attached_keys;
 mod attachments;
 mod batch;
 mod group;
@@ -48,6 +49,7 @@ use crate::stats::{CacheStats, LoadCounters};
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use crate::sync::{Guard, Home, INTERLEAVED, Mutex, MutexGuard, PoisonError, pin};
+use attached_keys::AttachedKeys;
 use group::GroupSeqLock;
 use ownership::Incoming;
 use received::CoherenceCounters;
@@ -106,6 +108,7 @@ pub struct Store<V> {
     any_expiry: AtomicBool,
     /// The bits of [`Usage`].
     usage: AtomicU32,
+    attached_keys: AttachedKeys,
     sweep: Mutex<SweepState>,
     pub(super) loads: LoadCounters,
     home: Home,
@@ -156,6 +159,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             settings,
             any_expiry: AtomicBool::new(false),
             usage: AtomicU32::new(0),
+            attached_keys: AttachedKeys::default(),
             sweep: Mutex::new(SweepState::default()),
             loads: LoadCounters::default(),
             home: Home::here(),
@@ -440,7 +444,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             return self.clear();
         }
         self.leases.revoke(name);
-        self.remove_unattached();
+        self.remove_without_lease();
     }
 
     /// Revokes all leases. Used when lease records may have been missed.
@@ -530,7 +534,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         // Readers check leases only for entries that have an expiry, so a leased entry needs one.
         let is_leased = meta.tags.first().is_some_and(|&tag| is_lease(tag));
         if !meta.tags.is_empty() {
-            self.note_usage(Usage::Tags);
+            self.note_attached(hash, meta.tags);
         }
         let key_policy = self.policy_of(key);
         let (expires, expires_max) =

@@ -44,6 +44,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         drop(guard);
         let weight = self.validate(key, &mut incoming, meta)?;
         let ticket = self.ticket_for_copy(Ticket { seq: 0, started_at: 0 }, meta.tags);
+        let ticket = if meta.tags.is_empty() { ticket.bare() } else { ticket };
         let has_changed = || {
             self.fence.changed_keys.as_ref().and_then(|changed_keys| changed_keys.contains(hash))
         };

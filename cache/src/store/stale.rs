@@ -67,8 +67,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.can_soften() {
             return self.remove_tag(tag);
         }
-        let unattached = self.unless_spared(Unattached::All);
-        self.request_sweep(self.groups.atomically(|| self.fence.invalidate_tag(tag, unattached)));
+        let reach = self.reach(Unattached::All);
+        self.request_sweep(self.groups.atomically(|| self.fence.invalidate_tag(tag, reach)));
     }
 
     /// Softly invalidates all entries whose keys begin with `prefix`.

@@ -92,7 +92,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             return SWEEP_INTERVAL;
         }
         if self.leases.take_expired(Tick::at(self.clock.nanos())) {
-            self.remove_unattached();
+            self.remove_without_lease();
         }
         if self.sweep_some() {
             return Duration::ZERO;

@@ -113,3 +113,101 @@ fn restored_copy_of_a_written_value_is_removed_by_any_tag() {
     new.invalidate_tag("team").try_now().unwrap();
     assert_eq!(new.get_many(["ann", "bob"]), [None, Some(1)]);
 }
+
+const BARE_LOADS: [&str; 4] = ["plain", "stale", "reserve", "answer"];
+
+/// Loads `key` in a way that attaches nothing.
+async fn load_bare(users: &Cache<u32>, key: &str, way: &str) {
+    let loader = async || Ok::<_, Infallible>(2);
+    let answer = async |_| Ok::<_, Infallible>(2.into());
+    match way {
+        "plain" => drop(users.get_or_load(key, loader).await.unwrap()),
+        "stale" => drop(users.get_or_load_stale(key, loader).await.unwrap()),
+        "reserve" => drop(users.reserve(key).fill(2)),
+        _ => drop(users.get_or_load_with(key, answer).await.unwrap()),
+    }
+    assert_eq!(users.get(key), Some(2));
+}
+
+#[tokio::test]
+async fn load_that_loses_attachments_makes_them_remove_all_such_loads() {
+    for (options, invalidate) in attachments() {
+        for way in BARE_LOADS {
+            let users = leased(Fixture::standalone().cache("users"));
+            load_bare(&users, "bob", way).await;
+            users.begin_write("written").await.unwrap().insert(3);
+            users.begin_write("ann").await.unwrap().insert_with_options(1, &options);
+            users.invalidate("ann").await.unwrap();
+            load_bare(&users, "ann", way).await;
+            invalidate(&users);
+            let left = users.get_many(["ann", "bob", "written"]);
+            assert_eq!(left, [None, None, Some(3)], "{options:?}, {way}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn write_of_an_uncached_key_is_removed_by_what_an_earlier_write_attached() {
+    for (options, invalidate) in attachments() {
+        for way in ["single", "group"] {
+            let users = leased(Fixture::standalone().cache("users"));
+            users.begin_write("ann").await.unwrap().insert_with_options(1, &options);
+            users.invalidate("ann").await.unwrap();
+            write_ann(&users, way).await;
+            users.begin_write("bob").await.unwrap().insert(3);
+            invalidate(&users);
+            assert_eq!(users.get_many(["ann", "bob"]), [None, Some(3)], "{options:?}, {way}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn reload_that_cannot_attach_is_removed_by_its_new_tag() {
+    let users = Fixture::standalone().builder("users").stale_while_revalidate(true);
+    let users = users.build().unwrap();
+    assert!(users.reserve("ann").fill_with_options(1, &EntryOptions::new().tag("red")));
+    for team in ["red", "blue", "green"] {
+        users.invalidate_tag(team).soft().await.unwrap();
+        assert_eq!(users.get("ann"), None, "{team}");
+        load_bare(&users, "ann", "stale").await;
+    }
+}
+
+#[tokio::test]
+async fn loader_that_attaches_is_trusted_when_it_attaches_nothing() {
+    let users = Fixture::standalone().cache("users");
+    assert!(users.reserve("ann").fill_with_options(1, &EntryOptions::new().tag("team")));
+    users.invalidate("ann").await.unwrap();
+    load_bare(&users, "ann", "answer").await;
+    users.invalidate_tag("team").await.unwrap();
+    assert_eq!(users.get("ann"), Some(2));
+    assert!(!is_reported(&users));
+}
+
+fn is_reported(users: &Cache<u32>) -> bool {
+    users.registry().housekeep();
+    users.shared.store.has_usage(weft_cache::Usage::Reported)
+}
+
+#[tokio::test]
+async fn value_that_an_attachment_spares_is_reported() {
+    for (options, invalidate) in attachments() {
+        for way in BARE_LOADS.into_iter().chain(["write"]) {
+            let users = leased(Fixture::standalone().cache("users"));
+            if way == "write" {
+                users.begin_write("bob").await.unwrap().insert_with_options(1, &options);
+                write_ann(&users, "single").await;
+            } else {
+                load_bare(&users, "ann", way).await;
+            }
+            users.invalidate_prefix("b").await.unwrap();
+            assert!(!is_reported(&users), "{options:?}, {way}");
+            invalidate(&users);
+            assert_eq!(
+                (users.get("ann"), is_reported(&users)),
+                (Some(2), true),
+                "{options:?}, {way}"
+            );
+        }
+    }
+}
