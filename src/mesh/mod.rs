@@ -177,8 +177,9 @@ pub struct LeaveReport {
     /// The number of writes still in flight. `leave` waits only half a second for such writes and
     /// then invalidates their keys, which misses a later commit. Finish them before leaving.
     pub writes_under_way: usize,
-    /// The number of writes that were dropped unfinished in the last 36 seconds. They were
-    /// invalidated once more, but other peers may keep the old value if the source commits later.
+    /// The number of writes that were dropped unfinished in the last 36 seconds, including
+    /// dropped and held [guards](crate::Invalidate::repeat_on_drop). They were invalidated once
+    /// more, but other peers may keep the old value if the source commits later.
     pub writes_in_doubt: usize,
     /// How long leaving took.
     pub waited: Duration,

@@ -13,7 +13,7 @@ use weft_proto::wire::note::{Note, Priority};
 use weft_proto::wire::record::RecordKind;
 
 use super::repeats::ALLOCATION_BYTES;
-use super::{ChangeGuard, Entry, Invalidation, Registry};
+use super::{AnyCache, ChangeGuard, Entry, Invalidation, Registry};
 use crate::bugs::StalenessBug;
 use crate::log;
 use crate::publish::{Outgoing, Publisher};
@@ -35,7 +35,9 @@ const RETRY: Duration = Duration::from_millis(2);
 pub(super) struct Doubts {
     /// By due time, and then in the order of their drops.
     pending: BTreeMap<(u64, u64), Doubt>,
-    /// The number of drops so far.
+    /// The records of the invalidations that the application holds during their commits.
+    held: BTreeMap<u64, Vec<Outgoing>>,
+    /// The number of drops and held invalidations so far.
     serial: u64,
     bytes: usize,
     /// The end of the latest overflow, and the flushes that it has queued.
@@ -45,6 +47,16 @@ pub(super) struct Doubts {
     /// The number of writes that were still in doubt when the peer left.
     abandoned: usize,
 }
+
+impl Doubts {
+    fn set_publisher(&mut self, publisher: &Publisher) {
+        self.publisher.get_or_insert_with(|| publisher.clone().with_membership(None));
+    }
+}
+
+/// Identifies an invalidation that guards a commit. `None` if a leaving peer need not publish it.
+#[derive(Clone, Copy)]
+pub(crate) struct Held(Option<u64>);
 
 struct Doubt {
     record: Outgoing,
@@ -72,7 +84,43 @@ fn widened(record: Outgoing) -> Outgoing {
     Outgoing { kind, hash, text: None, note: None, others, ..record }
 }
 
+fn apply(cache: &dyn AnyCache, record: &Outgoing) {
+    let note = record.note.as_deref();
+    if note.is_some_and(|it| it.targets.is_some()) {
+        cache.mark_local_invalidation();
+    }
+    let soft = note.is_some_and(|it| it.soft);
+    match record.kind {
+        RecordKind::Key | RecordKind::Cascade => {
+            Invalidation::of_write(record, |it| cache.apply_as(soft, it));
+        }
+        kind => cache.apply_text(soft, kind, record.text.as_deref().unwrap_or_default()),
+    }
+}
+
 impl Registry {
+    /// Keeps `records` for the case that the peer leaves before they are [released](Self::release).
+    pub(crate) fn hold(&self, records: Vec<Outgoing>, publisher: &Publisher) -> Held {
+        if records.is_empty() || !self.mailbox.is_here() {
+            return Held(None);
+        }
+        let doubts = &mut *self.doubts();
+        doubts.set_publisher(publisher);
+        doubts.serial += 1;
+        doubts.held.insert(doubts.serial, records);
+        Held(Some(doubts.serial))
+    }
+
+    pub(crate) fn release(&self, Held(serial): Held) {
+        if let Some(serial) = serial.filter(|_| self.mailbox.is_here()) {
+            self.doubts().held.remove(&serial);
+        }
+    }
+
+    pub(super) fn held_records(&self) -> Vec<Outgoing> {
+        self.doubts().held.values().flatten().cloned().collect()
+    }
+
     /// Schedules the later invalidations of a dropped write. Without a `publisher`, they are local.
     pub(crate) fn doubt(self: &Arc<Self>, record: Outgoing, publisher: Option<&Publisher>) {
         // In a fork, the lock may be held forever.
@@ -82,9 +130,7 @@ impl Registry {
         let mut doubt = Doubt { record, is_published: publisher.is_some(), round: 0 };
         let mut doubts = self.doubts();
         let mut since = self.time.now().as_nanos();
-        if doubts.publisher.is_none() {
-            doubts.publisher = publisher.cloned();
-        }
+        publisher.into_iter().for_each(|it| doubts.set_publisher(it));
         if since >= doubts.overflow.0 && doubts.bytes + doubt.bytes() > BYTES_MAX {
             doubts.overflow = (since + OVERFLOW_PERIOD, BTreeSet::new());
         }
@@ -138,8 +184,9 @@ impl Registry {
             }
             drop(doubts);
             let cache = self.read().get(record.namespace.as_str()).and_then(Entry::cache);
+            let cache = cache.filter(|it| publisher.is_none() || !it.is_local());
             let _changing = cache.as_deref().map(ChangeGuard::begin);
-            Invalidation::of_write(&record, |it| cache.iter().for_each(|cache| cache.apply(it)));
+            cache.iter().for_each(|cache| apply(&**cache, &record));
             if let Ok(Some(mut slots)) = slots {
                 slots.push(record);
             }
@@ -158,7 +205,10 @@ impl Registry {
         drop(doubts);
         let mut published = Vec::from_iter(published);
         published.sort_unstable_by_key(|((_, serial), _)| *serial);
-        for (_, Doubt { record, .. }) in published {
+        let mut held = self.held_records();
+        // Their order is unknown, so a second pass puts each outer cache after its inner one.
+        held.extend_from_within(..);
+        for record in published.into_iter().map(|(_, doubt)| doubt.record).chain(held) {
             match publisher.try_reserve_for_dropped(record.keys()) {
                 Ok(Some(mut slots)) => slots.push(record),
                 // If this fails too, the write is still reported as in doubt.
@@ -167,13 +217,14 @@ impl Registry {
         }
     }
 
-    /// Returns the number of dropped writes for which other peers still need invalidations.
+    /// Returns the number of dropped writes and held invalidations that other peers still need.
     pub(crate) fn writes_in_doubt(&self) -> usize {
         if !self.mailbox.is_here() {
             return 0;
         }
         let doubts = self.doubts();
-        doubts.abandoned + doubts.pending.values().filter(|doubt| doubt.is_published).count()
+        let pending = doubts.pending.values().filter(|doubt| doubt.is_published);
+        doubts.abandoned + doubts.held.len() + pending.count()
     }
 
     fn doubts(&self) -> MutexGuard<'_, Doubts> {

@@ -50,6 +50,7 @@ pub(crate) use self::auditable::{Auditable, AuditedValue};
 use self::discovery::Discovered;
 pub(crate) use self::discovery::Discovery;
 use self::doubts::Doubts;
+pub(crate) use self::doubts::Held;
 use self::housekeeper::Housekeeper;
 use self::inherited::InheritedCaches;
 pub(crate) use self::invalidation::Invalidation;

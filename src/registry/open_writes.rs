@@ -54,9 +54,9 @@ impl OpenWrites {
 }
 
 impl Registry {
-    /// Returns records that cover all open writes, whatever their options.
+    /// Returns records that cover all open writes, whatever their options, and held invalidations.
     pub(crate) fn records_for_open_writes(&self) -> Vec<Outgoing> {
-        let mut records = Vec::new();
+        let mut records = self.held_records();
         for (name, cache) in self.caches() {
             let (open, Ok(namespace)) = (cache.open_writes(), self.namespace(name.as_str())) else {
                 continue;

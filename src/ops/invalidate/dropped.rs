@@ -19,6 +19,9 @@ impl Drop for Request<'_> {
         if self.publishes_on_drop && !self.refusal.as_ref().is_some_and(Refusal::is_set) {
             self.complete();
         }
+        if let Some(held) = self.held.take() {
+            self.target.registry.release(held);
+        }
     }
 }
 
@@ -38,8 +41,22 @@ impl Request<'_> {
         result.map_err(|error| self.fail(error))
     }
 
+    /// Makes the request guard a commit. If it is invalid, finishing or dropping it reports that.
+    pub(super) fn hold(&mut self) {
+        let Target { publisher, registry, .. } = self.target;
+        let published = self.records().into_iter().flatten().filter(|(_, is_shared)| *is_shared);
+        let held = registry.hold(published.map(|(record, _)| record).collect(), publisher);
+        self.held.replace(held).into_iter().for_each(|earlier| registry.release(earlier));
+        self.publishes_on_drop = true;
+    }
+
     #[cold]
     fn complete(&mut self) {
+        if self.held.is_some() {
+            for (record, is_published) in self.records().into_iter().flatten() {
+                self.target.registry.doubt(record, is_published.then_some(self.target.publisher));
+            }
+        }
         let Err(error) = self.publish_without_waiting() else { return };
         if error == PublishError::Closed {
             // No other peer can be reached, but this one must stop serving the old value.

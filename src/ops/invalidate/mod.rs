@@ -57,7 +57,8 @@ use crate::types::{ConsistencyToken, PublishError};
 /// An invalidation that is dropped unfinished still takes effect, as a dropped
 /// [`Write`](crate::Write) does. This covers `let _ = cache.invalidate(key);` and a future that is
 /// cancelled while it waits. Errors are then logged, because they cannot be returned. Use
-/// [`cancel_on_drop`](Self::cancel_on_drop) to opt out.
+/// [`cancel_on_drop`](Self::cancel_on_drop) to opt out, or
+/// [`repeat_on_drop`](Self::repeat_on_drop) to hold it during a commit that may be cancelled.
 ///
 /// If the publish queue is full, the drop uses a reserve of up to 1,024 records, at normal
 /// priority. If the reserve is full too, or 32 MiB of keys are queued, it invalidates the whole
@@ -236,6 +237,29 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// any, or when a timeout should abandon the invalidation.
     pub fn cancel_on_drop(mut self) -> Self {
         self.request.publishes_on_drop = false;
+        self
+    }
+
+    /// Makes the invalidation a guard for a commit: if it is dropped unfinished, it is published
+    /// again over 36 seconds, like a [dropped write](crate::Write#dropping).
+    ///
+    /// Use this where there is no [`Write`](crate::Write): for a tag, prefix, pattern or namespace,
+    /// or in a process without the cache. Call it after the other options and before the commit.
+    /// After a rollback, call [`cancel_on_drop`](Self::cancel_on_drop). If the peer leaves or the
+    /// process exits while the guard is held, it is published once.
+    ///
+    /// ```
+    /// # async fn commit() -> std::io::Result<()> { Ok(()) }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let users = weft::Mesh::standalone("shop").start().await?.cache::<String>("users")?;
+    /// let staff = users.invalidate_tag("staff").repeat_on_drop();
+    /// commit().await?;
+    /// staff.await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn repeat_on_drop(mut self) -> Self {
+        self.request.hold();
         self
     }
 

@@ -17,7 +17,7 @@ use weft_proto::wire::record::RecordKind;
 
 use crate::ops::refusal::Refusal;
 use crate::publish::{Outgoing, Portion, Publisher, Slots};
-use crate::registry::{AnyCache, ChangeGuard, Invalidation, NamespaceRef, Registry};
+use crate::registry::{AnyCache, ChangeGuard, Held, Invalidation, NamespaceRef, Registry};
 use crate::trace::{self, Span};
 use crate::types::{PublishError, check_key, check_reason, check_tag};
 
@@ -31,6 +31,8 @@ pub(super) struct Request<'a> {
     pub(super) options: Options,
     /// Cleared once the caller has the result, or has opted out.
     pub(super) publishes_on_drop: bool,
+    /// Set if the invalidation guards a commit, so that dropping it leaves the outcome unknown.
+    pub(super) held: Option<Held>,
     pub(super) refusal: Option<Refusal>,
     /// The publish span, from the first attempt on.
     pub(super) span: Option<Span>,
@@ -40,7 +42,7 @@ pub(super) struct Request<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
     pub(crate) publisher: &'a Publisher,
-    pub(crate) registry: &'a Registry,
+    pub(crate) registry: &'a Arc<Registry>,
     pub(crate) namespace: NamespaceOrCache<'a>,
 }
 
@@ -80,7 +82,15 @@ impl<'a> Request<'a> {
     #[inline]
     pub(super) fn new(target: Target<'a>, selector: Selector) -> Self {
         let options = Options { note: trace::note(), ..Options::default() };
-        Self { target, selector, options, publishes_on_drop: true, refusal: None, span: None }
+        Self {
+            target,
+            selector,
+            options,
+            publishes_on_drop: true,
+            held: None,
+            refusal: None,
+            span: None,
+        }
     }
 
     /// Returns the error for a request that stops now, if it has already published some keys.
@@ -182,6 +192,34 @@ impl<'a> Request<'a> {
                 Ok(())
             }
         }
+    }
+
+    /// Returns the records at normal priority, each with whether other peers receive it.
+    pub(super) fn records(&self) -> Result<Vec<(Outgoing, bool)>, PublishError> {
+        self.check()?;
+        let Self { target, selector, options, .. } = self;
+        let (note, cascade, full_keys) = (options.note.clone(), options.cascade, options.full_keys);
+        let mut options = Options { note, cascade, full_keys, ..Options::default() };
+        options.set_priority(Priority::Normal);
+        let has_queue = target.publisher.takes_records();
+        target.with_namespace(|namespace, cache| {
+            let of_key = |key: &Text| {
+                let is_shared =
+                    options.involves_peers() || cache.is_none_or(|it| it.publishes(key));
+                let record = options.record(target, namespace, target.publisher.hash(key), key);
+                (record, has_queue && is_shared)
+            };
+            Ok(match selector {
+                _ if cache.is_none() && !has_queue => Vec::new(),
+                Selector::Key(key) => vec![of_key(key)],
+                Selector::Keys(_, keys) => keys.iter().map(of_key).collect(),
+                Selector::Broad(kind, text) => {
+                    let note = options.scoped_note(target, namespace.name.as_str(), None);
+                    let record = namespace.broad_record(*kind, text.as_deref());
+                    vec![(Outgoing { note, ..record }, has_queue)]
+                }
+            })
+        })
     }
 
     #[cfg(feature = "regions")]

@@ -32,6 +32,8 @@ pub(super) struct Plan {
     pub(super) leases: bool,
     /// Whether writes attach the same as loaders, or nothing.
     pub(super) writes_attach: bool,
+    /// Whether invalidations are held during their commits, which can then be cancelled.
+    pub(super) holds_invalidations: bool,
     /// Whether some services reload entries as soon as they are invalidated.
     pub(super) rebuilds: bool,
     /// The probability that a request is cancelled.
@@ -99,6 +101,7 @@ impl Plan {
             dependencies: rng.chance(0.5),
             leases: rng.chance(0.15),
             writes_attach: rng.chance(0.3),
+            holds_invalidations: seed % 5 >= 3,
             rebuilds: rng.chance(0.7),
             cancellation: *rng.pick(&[0.0, 0.1, 0.3]),
             lag: repeat_after.unwrap_or_default() * *rng.pick(&[0, 30, 60, 60, 99]) / 100,

@@ -48,9 +48,14 @@ impl Way {
         matches!(self, Self::WriteThrough | Self::Write | Self::WriteCascade | Self::Group)
     }
 
+    fn is_held(self, plan: &Plan) -> bool {
+        plan.holds_invalidations && self != Self::Revoke
+    }
+
     /// Returns whether a commit that lands after its caller has gone is still invalidated.
     pub(super) fn survives_cancellation(self, service: &Service) -> bool {
-        self.has_guards() && (service.role != Role::Job || service.announces())
+        (self.has_guards() || self.is_held(&service.context.plan))
+            && (service.role != Role::Job || service.announces())
     }
 }
 
@@ -158,10 +163,14 @@ impl<'a> Transaction<'a> {
                 self.invalidation(kind).acked(1).timeout(SECOND).await.ok()?;
             }
         }
+        let kinds = self.kinds().filter(|_| self.way.is_held(&context.plan));
+        let mut held = Vec::from_iter(kinds.map(|kind| self.invalidation(kind).repeat_on_drop()));
         self.commit().await?;
         for kind in self.kinds() {
             self.pause().await;
-            if self.way == Way::Revoke && kind == Kind::User {
+            if !held.is_empty() {
+                held.remove(0).await.ok()?;
+            } else if self.way == Way::Revoke && kind == Kind::User {
                 let lease = mesh.lease(CACHES[0], team_name(self.rows.start));
                 lease.revoke().await.ok()?;
             } else if context.chance(0.2) {

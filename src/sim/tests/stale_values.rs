@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::waits::{SECOND, fleet};
 use crate::sim::{PeerAt, Sim, StartOptions};
-use crate::{Cache, HorizonPolicy, Load, Mesh, Raw};
+use crate::{Cache, EntryOptions, HorizonPolicy, Invalidate, Load, Mesh, Priority, Raw};
 
 #[test]
 fn dropped_write_covers_a_commit_thirty_seconds_later() {
@@ -26,6 +26,57 @@ fn dropped_write_covers_a_commit_thirty_seconds_later() {
     for cache in caches {
         assert_eq!(cache.get_many(keys), [None, None, None, Some(1)], "{}", cache.namespace());
     }
+}
+
+const GUARDED: [&str; 5] = ["key", "tagged", "prefix/1", "pattern/1", "other"];
+
+/// Returns guards for all but the last of [`GUARDED`].
+fn guards<'a>(mesh: &'a Mesh, users: &'a Cache<u8>) -> [Invalidate<'a>; 4] {
+    let invalidations = [
+        mesh.invalidate("users", "key"),
+        users.invalidate_tag("tagged").priority(Priority::High),
+        users.invalidate_prefix("prefix/").soft(),
+        users.invalidate_pattern("pat*/1"),
+    ];
+    invalidations.map(Invalidate::repeat_on_drop)
+}
+
+fn fill_guarded(cache: &Cache<u8>) {
+    for key in GUARDED {
+        assert!(cache.reserve(key).fill_with_options(1, &EntryOptions::new().tag(key)));
+    }
+}
+
+#[test]
+fn held_invalidation_covers_a_late_commit_only_if_it_is_dropped() {
+    for (end, left) in [("drop", None), ("finish", Some(1)), ("cancel", Some(1))] {
+        let (mut sim, meshes) = fleet::<2>();
+        let caches = meshes.each_ref().map(|mesh| mesh.cache::<u8>("users").unwrap());
+        for guard in guards(&meshes[0], &caches[0]) {
+            match end {
+                "finish" => guard.try_now().unwrap(),
+                "cancel" => drop(guard.cancel_on_drop()),
+                _ => drop(guard),
+            }
+        }
+        sim.run_for(30 * SECOND);
+        caches.iter().for_each(fill_guarded);
+        sim.run_for(7 * SECOND);
+        for cache in caches {
+            assert_eq!(cache.get_many(GUARDED), [left, left, left, left, Some(1)], "{end}");
+            assert_eq!(cache.registry().writes_in_doubt(), 0, "{end}");
+        }
+    }
+}
+
+#[test]
+fn leaving_peer_publishes_and_reports_its_held_invalidations() {
+    let (mut sim, meshes) = fleet::<2>();
+    let [writer, reader] = meshes.each_ref().map(|mesh| mesh.cache::<u8>("users").unwrap());
+    let _held = guards(&meshes[0], &writer);
+    fill_guarded(&reader);
+    assert_eq!(sim.block_on(meshes[0].leave()).writes_in_doubt, 4);
+    assert_eq!(reader.get_many(GUARDED), [None, None, None, None, Some(1)]);
 }
 
 /// Rebuilds the missing pages from the cached users, or from a source that has `version`.
