@@ -435,11 +435,11 @@ impl Horizon {
         }
         let own = streams.own();
         let parts = parts_for(self.live.len());
-        let all_parts = (1 << parts) - 1;
-        let mut recipients: BTreeMap<PeerId, u32> = std::mem::take(&mut self.new_members)
-            .into_iter()
-            .map(|peer| (peer, all_parts))
-            .collect();
+        // A response lists each requested part whose heads differ, which under load is all of them.
+        // Greetings in a large mesh request none, or a join would take quadratic traffic.
+        let wanted = if self.live.len() <= EAGER_QUERY_MEMBERS_MAX { (1 << parts) - 1 } else { 0 };
+        let mut recipients: BTreeMap<PeerId, u32> =
+            std::mem::take(&mut self.new_members).into_iter().map(|peer| (peer, wanted)).collect();
         if now >= self.next_query_at {
             let period = period_for(self.live.len());
             let jitter = u32::try_from(rng.below(20)).unwrap_or(0);
@@ -540,6 +540,9 @@ impl Horizon {
         }
         self.tracked.entry(from).and_modify(|proofs| proofs.has_responded = true);
         self.prove(from, reply.head, query.sent_at, streams);
+        if query.wanted == 0 {
+            return;
+        }
         let proven_at = |part_reply: &PartReply| {
             let age = Duration::from_micros(part_reply.age.into());
             query.sent_at - (age + age / AGE_MARGIN_ONE_IN + Duration::from_micros(1))

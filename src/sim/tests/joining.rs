@@ -123,11 +123,13 @@ fn acked_by_all_covers_peers_that_found_a_mesh_together() {
 
 #[test]
 #[ignore = "slow; run by scripts/test-sweeps.sh"]
-fn acked_by_all_covers_a_mesh_that_is_too_large_to_greet() {
-    let mut fleet = Fleet::settled(1, 70);
-    let mesh = fleet.start();
-    assert!(fleet.sim.block_on(mesh.ready()));
-    assert_eq!(fleet.sim.block_on(stale_copies(&users(&mesh), &fleet.caches, "ann")), 0);
+fn acked_by_all_covers_every_ready_peer_of_a_large_mesh() {
+    for seed in sweep(2..3) {
+        let mut fleet = Fleet::settled(seed, 80);
+        assert_eq!(fleet.join(1), (0, 0), "seed {seed}");
+        fleet.sim.links_mut().loss = 0.1;
+        assert_eq!(fleet.join(2), (0, 0), "seed {seed}, with loss");
+    }
 }
 
 #[test]
