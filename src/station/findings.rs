@@ -22,7 +22,7 @@ const NAME_CONFLICT_TTL: Duration = Duration::from_secs(150);
 /// The number of suspect and down members that are reported, which bounds the size of a status.
 const UNREACHABLE_MAX: usize = 32;
 
-/// The number of peers that one informational code is reported for.
+/// The number of peers that one informational code is reported for, or one warning names.
 const LISTED_PEERS_MAX: usize = 4;
 
 /// A little less than the hour for which the member list has a down peer. A stream of a peer that is
@@ -123,6 +123,21 @@ impl Station {
         };
         let message = format!("this peer {cause}, so it is a mesh of one");
         Some(Finding::new("alone", Info, message, remedy))
+    }
+
+    /// Describes the members that this peer stopped waiting for while it joined, if any.
+    pub(crate) fn join_warning(&self) -> Option<String> {
+        let silent = self.peer.node.silent_at_join();
+        let count @ 1.. = silent.len() else { return None };
+        let mut names: Vec<_> = silent.iter().map(|&peer| self.name_of(peer)).collect();
+        names.sort_unstable();
+        names.truncate(LISTED_PEERS_MAX);
+        let more = if count > names.len() { ", ..." } else { "" };
+        Some(format!(
+            "joined without a response from {count} of the live members ({}{more}); their waits \
+             for all acknowledgements may not cover this peer until gossip reaches them",
+            names.join(", ")
+        ))
     }
 
     /// Reports that departed processes have filled a table.

@@ -165,6 +165,9 @@ impl Station {
         self.view_stale |= had_activity;
         if was_introduced != self.peer.node.is_introduced() {
             self.expedite_view();
+            if let Some(warning) = self.join_warning() {
+                log::warn!("{warning}");
+            }
         }
         for event in member_events {
             self.handle_member_event(time, event);

@@ -118,6 +118,12 @@ impl Node {
         }
     }
 
+    /// Returns the live members that had not responded when this peer stopped waiting for them.
+    #[must_use]
+    pub fn silent_at_join(&self) -> &[PeerId] {
+        &self.silent_at_join
+    }
+
     /// Returns `true` once this peer has met the members that the mesh had when it joined.
     #[must_use]
     pub const fn knows_members(&self) -> bool {
@@ -159,6 +165,7 @@ impl Node {
         let deadline = rounds.greeting_deadline(live, pending);
         if rounds.is_greeting && deadline <= now.at {
             rounds.is_greeting = false;
+            self.silent_at_join.clone_from(&silent);
         }
         let required = if rounds.is_greeting { live } else { 1 };
         let elapsed = now.at.saturating_since(rounds.started_at);

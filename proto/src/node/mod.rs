@@ -108,6 +108,7 @@ pub struct Node {
     config: NodeConfig,
     lifecycle: Lifecycle,
     introduction: Introduction,
+    silent_at_join: Vec<PeerId>,
     handover: Handover,
     /// See [`Node::set_silent_seeds`].
     has_silent_seeds: bool,
@@ -193,6 +194,7 @@ impl Node {
         let mut node = Self {
             lifecycle: Lifecycle::new(now.at),
             introduction: Introduction::Pending,
+            silent_at_join: Vec::new(),
             handover: Handover::default(),
             has_silent_seeds: false,
             membership,

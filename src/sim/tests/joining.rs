@@ -64,6 +64,11 @@ impl Fleet {
         self.sim.now() - started_at
     }
 
+    /// Returns the warning of the peer that started last.
+    fn join_warning(&self) -> Option<String> {
+        self.sim.processes.last()?.station.join_warning()
+    }
+
     /// Starts peers together. When one is ready, it and every other ready peer invalidate a key.
     /// Returns the stale copies that the joiners left, and those that the others left.
     fn join(&mut self, count: usize) -> (usize, usize) {
@@ -129,6 +134,11 @@ fn acked_by_all_covers_every_ready_peer_of_a_large_mesh() {
         assert_eq!(fleet.join(1), (0, 0), "seed {seed}");
         fleet.sim.links_mut().loss = 0.1;
         assert_eq!(fleet.join(2), (0, 0), "seed {seed}, with loss");
+        assert_eq!(fleet.join_warning(), None, "seed {seed}");
+        fleet.sim.links_mut().loss = 0.0;
+        fleet.sim.crash(PeerAt(5));
+        assert!(fleet.time_to_ready() < 2 * SECOND, "seed {seed}");
+        assert!(fleet.join_warning().is_some_and(|it| it.contains("from 1 of")), "seed {seed}");
     }
 }
 
@@ -166,6 +176,19 @@ fn ready_is_delayed_only_by_an_undetected_failure() {
     assert!(healthy.max(detected) < SECOND / 2 && undetected < SECOND * 3 / 2);
     fleet.caches.remove(5);
     assert_eq!(fleet.join(1), (0, 0));
+}
+
+#[test]
+fn join_warning_names_silent_members() {
+    let mut fleet = Fleet::settled(1, 8);
+    fleet.time_to_ready();
+    assert_eq!(fleet.join_warning(), None);
+    fleet.sim.split(&[9], &[1, 2, 3, 4, 5], true);
+    fleet.time_to_ready();
+    let expected = "joined without a response from 5 of the live members (checkout-7d9f8b6c5d-1, \
+        checkout-7d9f8b6c5d-2, checkout-7d9f8b6c5d-3, checkout-7d9f8b6c5d-4, ...); their waits for \
+        all acknowledgements may not cover this peer until gossip reaches them";
+    assert_eq!(fleet.join_warning().as_deref(), Some(expected));
 }
 
 #[test]
