@@ -81,8 +81,8 @@ impl Mesh {
     /// Waits until all [readiness checks](Self::gates) pass. Call it before serving traffic.
     ///
     /// From then on, this peer's waits for all acknowledgements cover the members that the mesh
-    /// had, and with up to 64 other members, their waits cover this peer. A member that does not
-    /// respond delays readiness by a second, and may not know this peer yet.
+    /// had, and their waits cover this peer. A member that does not respond delays readiness by a
+    /// second, and may not know this peer yet. The peer then logs a warning.
     ///
     /// Returns `true` once the peer is ready, or `false` if it leaves the mesh or its event loop
     /// stops first. A peer that has seeds but reaches no other peer assumes after ten seconds that
