@@ -213,6 +213,31 @@ impl Gate {
         }
     }
 
+    /// Returns whether `payload` verifies under `header` with any suite and key that this gate
+    /// accepts in place of the header's own. Admits nothing, and overwrites `scratch`.
+    pub(crate) fn verifies_with_any_key(
+        &self,
+        header: Header,
+        payload: &[u8],
+        scratch: &mut BodyBuffer,
+    ) -> bool {
+        let encode = |suite, key_id| {
+            let mut bytes = Vec::new();
+            Header { suite, key_id, ..header }.encode(&mut bytes);
+            bytes
+        };
+        let Some(keyed) = &self.0 else {
+            return seal::open_plain(&encode(0, 0), payload, scratch).is_ok();
+        };
+        keyed.roots.iter().any(|(id, root)| {
+            [Suite::Aes256Gcm, Suite::ChaCha20Poly1305].into_iter().any(|suite| {
+                let cipher = Cipher::derive(root, *id, suite, &header.sender);
+                let bytes = encode(suite as u8, id.number());
+                cipher.decrypt(header.counter, &bytes, payload, scratch).is_ok()
+            })
+        })
+    }
+
     /// Returns the cookie for `sender` at `from`, or `None` if one was sent too recently.
     pub fn challenge(
         &mut self,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 use super::{Node, PacketSource};
-use crate::admit::Standing;
+use crate::admit::{Bucket, Standing};
 use crate::error::DropReason;
 use crate::id::{PeerId, PeerName};
 use crate::key::{Key, KeyError, KeyId, Keyring};
@@ -71,6 +71,8 @@ pub(super) struct PeerKeys {
     foreign_cluster: Option<RejectedPacket>,
     /// The last packet with an unsupported wire version.
     other_version: Option<RejectedPacket>,
+    /// Limits how many such packets are checked for [corruption](super::corruption).
+    pub(super) corruption_checks: Bucket,
 }
 
 /// A packet that was rejected on its header alone.

@@ -27,6 +27,7 @@ mod addresses;
 mod bugs;
 mod challenge;
 mod control;
+mod corruption;
 mod endings;
 mod generations;
 mod handover;

@@ -6,7 +6,6 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::keys::RejectedPacket;
 use super::{Hop, Node, PacketSource, Route};
 use crate::admit::Standing;
 use crate::error::DropReason;
@@ -69,13 +68,16 @@ impl Node {
         }
         let decoded = Header::decode(datagram, self.config.wire_version, self.config.cluster.tag());
         // Several meshes may share a multicast group.
-        if via == Via::Unicast && matches!(decoded, Err(DropReason::ForeignCluster)) {
-            let from_seed = self.membership.is_seed(addr);
-            self.peer_keys.record_foreign_cluster(RejectedPacket::new(now.at, addr, from_seed));
+        if via == Via::Unicast
+            && matches!(decoded, Err(DropReason::ForeignCluster))
+            && let Some(packet) = self.evidence_in(now.at, (addr, datagram), body)
+        {
+            self.peer_keys.record_foreign_cluster(packet);
         }
-        if matches!(decoded, Err(DropReason::FutureVersion | DropReason::PastVersion)) {
-            let from_seed = self.membership.is_seed(addr);
-            self.peer_keys.record_other_version(RejectedPacket::new(now.at, addr, from_seed));
+        if matches!(decoded, Err(DropReason::FutureVersion | DropReason::PastVersion))
+            && let Some(packet) = self.evidence_in(now.at, (addr, datagram), body)
+        {
+            self.peer_keys.record_other_version(packet);
         }
         let (header, ciphertext) = decoded?;
         if header.sender == self.config.sender {
@@ -86,9 +88,10 @@ impl Node {
         }
         let header_bytes = &datagram[..HEADER_BYTES];
         let mut decrypted = self.gate.open(now.at, addr, &header, header_bytes, ciphertext, body);
-        if decrypted == Err(DropReason::UnknownKey) {
-            let (key, from_seed) = (KeyId::new(header.key_id), self.membership.is_seed(addr));
-            self.peer_keys.record_unknown_key(RejectedPacket::new(now.at, addr, from_seed), key);
+        if decrypted == Err(DropReason::UnknownKey)
+            && let Some(packet) = self.evidence_in(now.at, (addr, datagram), body)
+        {
+            self.peer_keys.record_unknown_key(packet, KeyId::new(header.key_id));
         }
         if self.config.bugs().seal_off && decrypted == Err(DropReason::BadTag) {
             body.clear();

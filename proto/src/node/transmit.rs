@@ -129,8 +129,16 @@ impl Node {
     /// Starts a packet that will be encrypted with `key`, or with the primary key if `None`.
     fn start_packet(&mut self, key: Option<KeyId>, buf: &mut Vec<u8>) -> Header {
         buf.clear();
+        let header = self.next_header(key);
+        header.encode(buf);
+        packet::encode_prelude(self.streams.own(), buf);
+        header
+    }
+
+    /// Returns the header of the next packet, which uses `key` or else the primary key.
+    pub(super) fn next_header(&self, key: Option<KeyId>) -> Header {
         let (suite, key_id) = self.gate.method(key);
-        let header = Header {
+        Header {
             version: self.config.wire_version,
             readable_by: packet::VERSION.min(self.config.wire_version),
             suite,
@@ -138,10 +146,7 @@ impl Node {
             cluster: self.config.cluster.tag(),
             sender: self.config.sender,
             counter: self.sending.packets + self.sending.skipped,
-        };
-        header.encode(buf);
-        packet::encode_prelude(self.streams.own(), buf);
-        header
+        }
     }
 
     fn finish_packet(&mut self, header: &Header, buf: &mut Vec<u8>) {

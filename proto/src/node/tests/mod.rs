@@ -11,6 +11,7 @@ mod key_requests;
 mod leave;
 mod mtu;
 mod net;
+mod rejections;
 mod repair;
 mod retirement;
 
