@@ -153,9 +153,12 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// writes.
     ///
     /// A replaced write does not return, unless its replacement is lost with its writer before
-    /// another replica has it. Siblings and clocks are the same in every region, and snapshots
-    /// preserve them. Every replica counts a conflict in `state().conflicts` when a key gains a
-    /// sibling.
+    /// another replica has it, or with all replicas that have it. Even then, the clocks of later
+    /// writes remove it. If those were pruned, it takes a replica that has stayed open since: each
+    /// remembers the latest 16,384 pruned entries or more, in about 2 MiB.
+    ///
+    /// Siblings and clocks are the same in every region, and snapshots preserve them. Every replica
+    /// counts a conflict in `state().conflicts` when a key gains a sibling.
     #[doc(alias("vector_clock", "multi_value_register"))]
     pub fn causal(mut self) -> Self {
         if !self.merge.is_causal() {

@@ -60,6 +60,18 @@ impl<'a> CausalWrite<'a> {
         counter <= clock.get(actor)
     }
 
+    /// Returns whether the clock is at its limit, and so may have been pruned.
+    pub(super) const fn has_full_clock(self) -> bool {
+        self.past.len() + 1 == CLOCK_ENTRIES_MAX
+    }
+
+    /// Returns clock entries that cover all writes that this one supersedes, including its actor's
+    /// earlier ones, but not the write itself.
+    pub(super) fn predecessors(self) -> impl Iterator<Item = (u64, u64)> + 'a {
+        let (actor, counter) = self.dot();
+        self.past().chain([(actor, counter.saturating_sub(1))])
+    }
+
     /// Returns the clock entries of the writes that this one follows.
     ///
     /// A write can follow only lower versions. That keeps the order acyclic, and keeps a made-up

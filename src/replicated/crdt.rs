@@ -165,6 +165,7 @@ pub(super) fn apply(
         }
         if storage.is_causal() {
             remove_superseded(bucket, |dot| displaced.push(dot));
+            storage.pruned_clocks.remove_covered(bucket, |dot| displaced.push(dot));
             // An expired sibling must not count as a conflict.
             for entry in bucket.iter_mut().filter(|it| !it.is_tombstone && it.deadline <= now) {
                 *entry = entry.to_tombstone(expiry::tombstone_deadline(entry.deadline));

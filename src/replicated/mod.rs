@@ -58,6 +58,7 @@
 // | `crdt` | Per-writer CRDT state (shares) |
 // | `additions` | The log from which a folded share is rebuilt after a reset |
 // | `causal` | The vector clocks in the shares of a causal namespace |
+// | `pruned_clocks` | The entries that full vector clocks have lost |
 // | `expiry` | Rules that give a value one deadline on all replicas |
 // | `capacity` | The size limit |
 // | `history` | Previous versions of keys |
@@ -114,6 +115,7 @@ mod message;
 mod meta;
 mod namespace;
 mod ordered;
+mod pruned_clocks;
 mod receipt;
 mod recovery_check;
 mod remote_writers;

@@ -12,6 +12,7 @@ use weft_proto::id::{Namespace, Origin};
 use super::additions::Additions;
 use super::admission::SHUT_OUT;
 use super::budget::Budget;
+use super::causal::CLOCK_ENTRIES_MAX;
 use super::causal_context::CausalState;
 use super::crdt::OwnShares;
 use super::doubtful::Doubtful;
@@ -436,6 +437,14 @@ impl ReplicaTable {
                      or raise the limit (--replicated-limit) on every replica"
                 );
                 Problem { code: "replica_full", peer: None, text }
+            }));
+            all.extend(shared.storage.pruned_clocks.has_seen_full_clock().then(|| {
+                let text = format!(
+                    "namespace {name} prunes vector clocks at {CLOCK_ENTRIES_MAX} writers, \
+                     so a replaced write can return as a sibling after replicas are lost; write \
+                     each key from fewer processes"
+                );
+                Problem { code: "replica_writers", peer: None, text }
             }));
             all
         };

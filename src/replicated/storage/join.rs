@@ -50,7 +50,8 @@ impl Storage {
                 match (bucket.as_slice(), remote) {
                     ([], [new])
                         if !context.contains(new.dot())
-                            && new.stamp.version > self.cleared_version() =>
+                            && new.stamp.version > self.cleared_version()
+                            && !self.pruned_clocks.covers(new) =>
                     {
                         self.record_history(new);
                         on_change(JoinChange::Adopted(new));
@@ -74,6 +75,7 @@ impl Storage {
                 bucket.retain(|entry| entry.stamp.version > self.cleared_version());
                 if self.is_causal() {
                     remove_superseded(bucket, |dot| context.insert_dot(dot));
+                    self.pruned_clocks.remove_covered(bucket, |dot| context.insert_dot(dot));
                 }
                 expiry::reconcile(bucket, [&local, remote], self.is_causal());
                 for entry in local.iter().filter(|entry| !entry.is_tombstone) {

@@ -31,6 +31,7 @@ use super::entry::{Bucket, Entry, Stamp};
 use super::expiry::{self, NEVER, tombstone_deadline};
 use super::feed::Followers;
 use super::history::History;
+use super::pruned_clocks::PrunedClocks;
 use crate::bugs::CausalBug;
 
 /// The highest bits of a hash select its leaf (W-70).
@@ -70,6 +71,7 @@ pub(crate) struct Storage {
     followers: Followers,
     /// In a causal namespace, the number of times that a key gained a concurrent sibling.
     conflicts: Option<AtomicU64>,
+    pub(super) pruned_clocks: PrunedClocks,
 }
 
 pub(super) const fn leaf_of(hash: u64) -> usize {
@@ -101,6 +103,7 @@ impl Storage {
             history,
             followers: Followers::default(),
             conflicts: None,
+            pruned_clocks: PrunedClocks::default(),
         }
     }
 
@@ -214,6 +217,9 @@ impl Storage {
             if let Some(conflicts) = self.conflicts.as_ref().filter(|_| after.len() > 1) {
                 let added = conflicts_in(&after).saturating_sub(conflicts_in(before));
                 conflicts.fetch_add(added as u64, Relaxed);
+            }
+            if self.is_causal() {
+                self.pruned_clocks.record(before, &after);
             }
             let mut fingerprint_delta = 0;
             for entry in after.as_slice() {

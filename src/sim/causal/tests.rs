@@ -19,7 +19,7 @@ fn write_from_many_processes() -> Outcome {
     };
     let mut workload = Workload::with_plan("carts", plan, Draw::new(1), None);
     let mut sim = Sim::new(1);
-    let [_, _, mut newest] = ["a", "b", "c"].map(|name| sim.start(name));
+    let [oldest, _, mut newest] = ["a", "b", "c"].map(|name| sim.start(name));
     workload.maintain(0, &mut sim);
     sim.run_for(Duration::from_secs(10));
     for round in 0..50 {
@@ -37,6 +37,8 @@ fn write_from_many_processes() -> Outcome {
         workload.maintain(0, &mut sim);
         sim.run_for(Duration::from_secs(1));
     }
+    let findings = sim.processes[oldest.0].mesh.status().findings;
+    assert!(findings.iter().any(|it| it.message.contains("prunes vector clocks")), "{findings:?}");
     let converged = workload.check_converged(|_| &sim);
     workload.finish(converged)
 }
