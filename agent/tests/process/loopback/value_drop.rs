@@ -83,7 +83,7 @@ fn exercise_writes(cache: &Cache<Value>, key: &[u8], value: &ValueFactory) {
     begin(cache, key).cancel();
     let written = block_on(cache.write_through(key, async || Ok::<_, Infallible>(value())));
     assert_eq!(written.expect(MUST_SUCCEED).returned(), 1);
-    drop(begin(cache, key));
+    begin(cache, key).invalidate();
     assert!(cache.get(key).is_none());
 
     let group = || cache.begin_write_all([key, b"other"]).blocking().expect(MUST_SUCCEED);
@@ -93,8 +93,15 @@ fn exercise_writes(cache: &Cache<Value>, key: &[u8], value: &ValueFactory) {
     let overtaken = group();
     cache.invalidate(b"other").blocking().expect(MUST_SUCCEED);
     assert_eq!(overtaken.insert([Some(value()), None]), Written::Overtaken);
-    drop(group());
     assert!(cache.get(key).is_none());
+
+    // A dropped write invalidates again at any time, so no other step may use its key.
+    cache.reserve(b"dropped").fill(value());
+    drop(begin(cache, b"dropped"));
+    assert!(cache.get(b"dropped").is_none());
+    cache.reserve(b"dropped").fill(value());
+    drop(cache.begin_write_all([b"dropped"]).blocking().expect(MUST_SUCCEED));
+    assert!(cache.get(b"dropped").is_none());
 }
 
 /// Exercises every way to store a loaded value.

@@ -66,7 +66,7 @@ async fn statistics_of_a_cache_match_the_workload() {
         let _ = writer.begin_write(key).await.unwrap().insert(Versioned::new(2, 2));
     }
     writer.invalidate_keys(["plain", "absent-2"]).await.unwrap();
-    drop(writer.begin_write_all(["grouped", "absent-3"]).await.unwrap());
+    writer.begin_write_all(["grouped", "absent-3"]).await.unwrap().insert([None, None]);
     writer.invalidate_keys(["soft", "absent-4"]).soft().await.unwrap();
     wait_for_catch_up(&eu, &us).await;
     eventually("the value is pushed", || reader.stats().replaced == 1).await;
