@@ -64,9 +64,9 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             let namespace = self.namespace.name.clone();
             log::warn!(
                 %namespace,
-                "this cache is invalidated by tag, cascade or lease, but also stores values without \
-                 any, which may then stay stale; if they need one, attach it in every loader (in \
-                 Rust, with `get_or_load_with` or `fill_with_options`)"
+                "this cache uses tags, dependencies or leases, but also stores values that name none \
+                 and may stay stale; if they need one, attach it in every load and write (in Rust, \
+                 `get_or_load_with` and `fill_with_options` can)"
             );
         }
     }

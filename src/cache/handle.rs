@@ -14,7 +14,9 @@ use arc_swap::ArcSwapOption;
 use crossbeam::utils::CachePadded;
 use weft_cache::flight::Flights;
 use weft_cache::sync::drop_later;
-use weft_cache::{CacheStats, Entry, Frozen, KeyRemoval, LeaseRefused, NoMemory, Settings, Store};
+use weft_cache::{
+    CacheStats, Entry, Frozen, KeyRemoval, LeaseRefused, NoMemory, Settings, Store, Usage,
+};
 use weft_proto::id::{KeyHash, Namespace};
 use weft_proto::wire::push::PushRecord;
 
@@ -490,6 +492,10 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
             }
             _ => self.remove(invalidation),
         }
+    }
+
+    fn note_cascade(&self) {
+        self.store.note_usage(Usage::Invalidated);
     }
 
     fn repeats(&self) -> Option<&Repeats> {

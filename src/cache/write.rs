@@ -26,7 +26,7 @@ use super::handle::Cache;
 use super::reservation::FencedKey;
 use super::tiering::Admitted;
 use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing, WriteSlot};
-use crate::registry::{Invalidation, Listed, OwnedChangeGuard};
+use crate::registry::{AnyCache as _, Invalidation, Listed, OwnedChangeGuard};
 use crate::trace::{self, Span};
 use crate::types::{PublishError, Tier, check_key, check_reason};
 
@@ -470,6 +470,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         self.is_open = false;
         let FencedKey { shared, hash, .. } = &self.fenced;
         if self.cascade {
+            shared.note_cascade();
             shared.store.remove_dependents(*hash, shared.publisher.dependents(*hash));
             shared.repeat_later(false, Invalidation::Cascade(*hash));
         } else {

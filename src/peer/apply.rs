@@ -14,7 +14,7 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::{Driver, Event, Peer};
 use crate::bugs::Bug;
-use crate::registry::{AnyCache, Invalidation};
+use crate::registry::{AnyCache, Invalidation, OPEN_WRITE_REASON};
 use crate::{log, trace};
 
 impl Peer {
@@ -112,6 +112,10 @@ impl Peer {
                             hashes.clear();
                         }
                         (RecordKind::Cascade, records) => {
+                            let reason = note.as_ref().and_then(|it| it.reason.as_deref());
+                            if reason != Some(OPEN_WRITE_REASON) {
+                                cache.note_cascade();
+                            }
                             records.hashes_into(hasher, hashes);
                             let keys = hashes.drain(..).map(KeyHash);
                             keys.for_each(|hash| cache.apply_as(soft, Invalidation::Cascade(hash)));

@@ -30,7 +30,7 @@ enum Tag {
 /// load might have attached it. That does not apply while only writes have attached anything.
 ///
 /// Attachments belong to one peer's copy, so set them in the loader too. A cache logs a warning if
-/// it is invalidated through attachments that some of its values may lack.
+/// it uses attachments that some of its values may lack.
 ///
 /// # Examples
 ///

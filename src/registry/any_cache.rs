@@ -25,6 +25,8 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
     fn soften(&self, invalidation: Invalidation<'_>);
     /// Applies an invalidation without queueing a repeat of it.
     fn repeat(&self, soft: bool, invalidation: Invalidation<'_>);
+    /// Records that the application, on any peer, invalidates this cache through dependencies.
+    fn note_cascade(&self);
     /// Returns the pending repeats, if the cache has `repeat_after`.
     fn repeats(&self) -> Option<&Repeats>;
     /// Returns the writes in flight that will be published.

@@ -57,7 +57,7 @@ pub(crate) use self::invalidation::Invalidation;
 pub use self::key_requests::KeyRequest;
 pub(crate) use self::key_requests::{KeyRequestExchange, KeyRequests};
 pub(crate) use self::namespace::NamespaceRef;
-pub(crate) use self::open_writes::{Listed, OpenWrites};
+pub(crate) use self::open_writes::{Listed, OPEN_WRITE_REASON, OpenWrites};
 pub(crate) use self::repeats::{Repeats, SLOT as REPEAT_SLOT};
 pub(crate) use self::resumption::{Resumption, State};
 use crate::bugs::StalenessBug;

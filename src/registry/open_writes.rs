@@ -7,11 +7,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use weft_proto::id::KeyHash;
+use weft_proto::wire::note::Note;
 use weft_proto::wire::record::RecordKind;
 
 use super::Registry;
 use crate::publish::Outgoing;
 
+/// The reason of a record that cascades only because its write could still be told to. Peers
+/// recognise it by this text, and do not conclude that the application uses dependencies.
+pub(crate) const OPEN_WRITE_REASON: &str = "the writer left during a write";
 /// Enough for about a thousand concurrent writes to one cache, in 16 KiB.
 const CELLS: usize = 2_048;
 /// The cells that a write tries, which bounds its cost in a full table.
@@ -61,7 +65,8 @@ impl Registry {
             let (open, Ok(namespace)) = (cache.open_writes(), self.namespace(name.as_str())) else {
                 continue;
             };
-            let note = self.scopes.for_one(name.as_str(), None, None);
+            let note = Note { reason: Some(OPEN_WRITE_REASON.into()), ..Note::default() };
+            let note = self.scopes.for_one(name.as_str(), None, Some(note.into()));
             let record =
                 |kind| Outgoing { note: note.clone(), ..namespace.broad_record(kind, None) };
             if open.unlisted.load(Relaxed) > 0 {

@@ -244,8 +244,9 @@ impl Station {
         if in_doubt > 0 {
             log::warn!(
                 writes = in_doubt,
-                "left within 36 s of dropping unfinished writes; if the source commits one later, \
-                 other caches may keep the old value until it expires"
+                "left within 36 s of dropping unfinished writes, or while holding their guards; if \
+                 the source commits one later, other caches may keep the old value until \
+                 it expires"
             );
         }
         self.shared.has_warned.store(is_undelivered || open + in_doubt > 0, Ordering::Release);

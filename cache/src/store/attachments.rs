@@ -26,7 +26,7 @@ pub enum Usage {
     Tags = 1,
     /// A write has named attachments.
     WritesAttach = 2,
-    /// Attachments have come from a load here or elsewhere, or a write had no way to name them.
+    /// Attachments can come from a load, or a write had no way to name them.
     WritesOmit = 4,
     /// An entry has been unattached.
     Unattached = 8,
@@ -40,7 +40,7 @@ pub enum Usage {
     LoadsCannotAttach = 128,
     /// A key that had attachments has been stored without naming them.
     Stripped = 256,
-    /// A tag has been invalidated, a key has cascaded, or a lease has ended.
+    /// A tag has been invalidated or a lease has ended. The caller notes the application's cascades.
     Invalidated = 512,
     /// [`Store::take_unreached`] has returned `true`.
     Reported = 1_024,
@@ -90,8 +90,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             return ticket;
         }
         self.note_usage(if could_attach { Usage::LoadsOmit } else { Usage::LoadsCannotAttach });
-        // Tags can depend on the value, so kept ones count only if the loader could replace them.
-        if (kept.is_empty() || !could_attach) && self.attached_keys.contains(hash) {
+        if kept.is_empty() && self.attached_keys.contains(hash) {
             self.note_usage(Usage::Stripped);
         }
         ticket.bare()
@@ -116,8 +115,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         ticket.unattached()
     }
 
-    /// Returns `true`, once, if entries are invalidated through attachments that some values may
-    /// have been stored without.
+    /// Returns `true`, once, if the store uses attachments that some of its values may lack.
     pub fn take_unreached(&self) -> bool {
         let bits = self.usage.load(Relaxed);
         let has = |usage: Usage| usage.is_in(bits);
@@ -125,7 +123,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             || has(Usage::LoadsOmit) && !has(Usage::LoadsAttach)
             || has(Usage::Unattached) && spares(bits);
         may_lack
-            && has(Usage::Invalidated)
+            && (has(Usage::Invalidated) || has(Usage::LoadsCannotAttach) && has(Usage::Tags))
             && !Usage::Reported.is_in(self.usage.fetch_or(Usage::Reported as u32, Relaxed))
     }
 
@@ -178,7 +176,6 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns the part of `covered` that an invalidation removes in this store.
     pub(super) fn reach(&self, covered: Unattached) -> Reach {
-        self.note_usage(Usage::Invalidated);
         let is_spared = spares(self.usage.load(Relaxed))
             && spares(self.usage.fetch_or(Usage::Spared as u32, Relaxed));
         Reach {

@@ -243,11 +243,12 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// survive.
     pub fn cascade(&self, hash: KeyHash, dependents: u32) {
         self.remove(hash);
-        self.remove_tag(dependents);
+        self.remove_attached(dependents, Unattached::All);
     }
 
     /// Invalidates all entries that have the tag, or may have it.
     pub fn remove_tag(&self, tag: u32) {
+        self.note_usage(Usage::Invalidated);
         self.remove_attached(tag, Unattached::All);
     }
 

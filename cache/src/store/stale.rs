@@ -67,6 +67,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.can_soften() {
             return self.remove_tag(tag);
         }
+        self.note_usage(super::Usage::Invalidated);
         let reach = self.reach(Unattached::All);
         self.request_sweep(self.groups.atomically(|| self.fence.invalidate_tag(tag, reach)));
     }

@@ -162,15 +162,24 @@ async fn write_of_an_uncached_key_is_removed_by_what_an_earlier_write_attached()
 }
 
 #[tokio::test]
-async fn reload_that_cannot_attach_is_removed_by_its_new_tag() {
+async fn reload_that_cannot_replace_its_tags_is_reported() {
     let users = Fixture::standalone().builder("users").stale_while_revalidate(true);
     let users = users.build().unwrap();
     assert!(users.reserve("ann").fill_with_options(1, &EntryOptions::new().tag("red")));
-    for team in ["red", "blue", "green"] {
-        users.invalidate_tag(team).soft().await.unwrap();
-        assert_eq!(users.get("ann"), None, "{team}");
-        load_bare(&users, "ann", "stale").await;
-    }
+    users.invalidate("ann").soft().await.unwrap();
+    assert!(!is_reported(&users));
+    load_bare(&users, "ann", "stale").await;
+    assert!(is_reported(&users));
+}
+
+#[tokio::test]
+async fn loading_cache_does_not_trust_a_write_without_tags() {
+    let loader = async |_: Load<u32>| Ok::<_, Infallible>(2);
+    let users = Fixture::standalone().builder::<u32>("users").loader(loader).build().unwrap();
+    users.begin_write("bob").await.unwrap().insert_with_options(1, &EntryOptions::new().tag("red"));
+    write_ann(&users, "single").await;
+    users.invalidate_tag("blue").await.unwrap();
+    assert_eq!(users.get_many(["ann", "bob"]), [None, Some(1)]);
 }
 
 #[tokio::test]

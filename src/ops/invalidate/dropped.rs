@@ -16,11 +16,10 @@ use crate::types::PublishError;
 impl Drop for Request<'_> {
     #[inline]
     fn drop(&mut self) {
-        if self.publishes_on_drop && !self.refusal.as_ref().is_some_and(Refusal::is_set) {
+        let is_refused = || self.refusal.as_ref().is_some_and(Refusal::is_set);
+        if self.held.is_some() || self.publishes_on_drop && !is_refused() {
             self.complete();
-        }
-        if let Some(held) = self.held.take() {
-            self.target.registry.release(held);
+            self.release();
         }
     }
 }
@@ -38,22 +37,30 @@ impl Request<'_> {
             return result;
         }
         self.publishes_on_drop = false;
-        result.map_err(|error| self.fail(error))
+        result.map(|()| self.release()).map_err(|error| self.fail(error))
     }
 
     /// Makes the request guard a commit. If it is invalid, finishing or dropping it reports that.
     pub(super) fn hold(&mut self) {
         let Target { publisher, registry, .. } = self.target;
-        let published = self.records().into_iter().flatten().filter(|(_, is_shared)| *is_shared);
+        let published =
+            self.records(true).into_iter().flatten().filter(|(_, is_shared)| *is_shared);
         let held = registry.hold(published.map(|(record, _)| record).collect(), publisher);
-        self.held.replace(held).into_iter().for_each(|earlier| registry.release(earlier));
-        self.publishes_on_drop = true;
+        self.release();
+        self.held = Some(held);
+    }
+
+    #[inline]
+    pub(super) fn release(&mut self) {
+        if let Some(held) = self.held.take() {
+            self.target.registry.release(held);
+        }
     }
 
     #[cold]
     fn complete(&mut self) {
         if self.held.is_some() {
-            for (record, is_published) in self.records().into_iter().flatten() {
+            for (record, is_published) in self.records(false).into_iter().flatten() {
                 self.target.registry.doubt(record, is_published.then_some(self.target.publisher));
             }
         }

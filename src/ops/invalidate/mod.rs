@@ -237,6 +237,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// any, or when a timeout should abandon the invalidation.
     pub fn cancel_on_drop(mut self) -> Self {
         self.request.publishes_on_drop = false;
+        self.request.release();
         self
     }
 
@@ -247,6 +248,9 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// or in a process without the cache. Call it after the other options and before the commit.
     /// After a rollback, call [`cancel_on_drop`](Self::cancel_on_drop). If the peer leaves or the
     /// process exits while the guard is held, it is published once.
+    ///
+    /// A guard that fails for lack of queue capacity or of peers returns the error, and then counts
+    /// as dropped. Use [`check`](Self::check) to find invalid arguments before the commit.
     ///
     /// ```
     /// # async fn commit() -> std::io::Result<()> { Ok(()) }
@@ -325,6 +329,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// See [`Invalidate`].
     pub fn local(mut self) -> Result<(), PublishError> {
         self.request.publishes_on_drop = false;
+        self.request.release();
         self.request.apply_locally()
     }
 
@@ -336,7 +341,9 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// the publish queue cannot take a record for every key.
     pub fn try_now(mut self) -> Result<(), PublishError> {
         self.request.publishes_on_drop = false;
-        self.request.attempt(Portion::Whole).map_err(|error| self.request.fail(error))
+        self.request.attempt(Portion::Whole).map_err(|error| self.request.fail(error))?;
+        self.request.release();
+        Ok(())
     }
 
     /// Invalidates, blocking the thread while the publish queue is full.

@@ -17,7 +17,9 @@ use weft_proto::wire::record::RecordKind;
 
 use crate::ops::refusal::Refusal;
 use crate::publish::{Outgoing, Portion, Publisher, Slots};
-use crate::registry::{AnyCache, ChangeGuard, Held, Invalidation, NamespaceRef, Registry};
+use crate::registry::{
+    AnyCache, ChangeGuard, Held, Invalidation, NamespaceRef, OPEN_WRITE_REASON, Registry,
+};
 use crate::trace::{self, Span};
 use crate::types::{PublishError, check_key, check_reason, check_tag};
 
@@ -31,7 +33,7 @@ pub(super) struct Request<'a> {
     pub(super) options: Options,
     /// Cleared once the caller has the result, or has opted out.
     pub(super) publishes_on_drop: bool,
-    /// Set if the invalidation guards a commit, so that dropping it leaves the outcome unknown.
+    /// Set while the invalidation guards a commit: until it succeeds or is cancelled.
     pub(super) held: Option<Held>,
     pub(super) refusal: Option<Refusal>,
     /// The publish span, from the first attempt on.
@@ -195,12 +197,17 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the records at normal priority, each with whether other peers receive it.
-    pub(super) fn records(&self) -> Result<Vec<(Outgoing, bool)>, PublishError> {
+    pub(super) fn records(&self, is_held: bool) -> Result<Vec<(Outgoing, bool)>, PublishError> {
         self.check()?;
         let Self { target, selector, options, .. } = self;
         let (note, cascade, full_keys) = (options.note.clone(), options.cascade, options.full_keys);
         let mut options = Options { note, cascade, full_keys, ..Options::default() };
         options.set_priority(Priority::Normal);
+        // The caller can still add `cascade` to an invalidation that it holds.
+        if is_held && !cascade && !matches!(selector, Selector::Broad(..)) {
+            options.cascade = true;
+            options.note().reason = Some(OPEN_WRITE_REASON.into());
+        }
         let has_queue = target.publisher.takes_records();
         target.with_namespace(|namespace, cache| {
             let of_key = |key: &Text| {
@@ -288,6 +295,7 @@ impl Options {
     fn invalidate_local_key(&self, target: &Target<'_>, cache: &dyn AnyCache, key: &[u8]) {
         let hash = target.publisher.hash(key);
         if self.cascade {
+            cache.note_cascade();
             cache.apply_as(self.is_soft(), Invalidation::Cascade(hash));
         } else {
             cache.apply_as(self.is_soft(), Invalidation::Keys(&[hash.0]));

@@ -3,6 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use weft_cache::Usage;
+
 use super::waits::{SECOND, fleet};
 use crate::sim::{PeerAt, Sim, StartOptions};
 use crate::{Cache, EntryOptions, HorizonPolicy, Invalidate, Load, Mesh, Priority, Raw};
@@ -49,12 +51,13 @@ fn fill_guarded(cache: &Cache<u8>) {
 
 #[test]
 fn held_invalidation_covers_a_late_commit_only_if_it_is_dropped() {
-    for (end, left) in [("drop", None), ("finish", Some(1)), ("cancel", Some(1))] {
+    for (end, left) in [("drop", None), ("fail", None), ("finish", Some(1)), ("cancel", Some(1))] {
         let (mut sim, meshes) = fleet::<2>();
         let caches = meshes.each_ref().map(|mesh| mesh.cache::<u8>("users").unwrap());
         for guard in guards(&meshes[0], &caches[0]) {
             match end {
                 "finish" => guard.try_now().unwrap(),
+                "fail" => assert!(sim.block_on(guard.acked(9)).is_err()),
                 "cancel" => drop(guard.cancel_on_drop()),
                 _ => drop(guard),
             }
@@ -74,8 +77,13 @@ fn leaving_peer_publishes_and_reports_its_held_invalidations() {
     let (mut sim, meshes) = fleet::<2>();
     let [writer, reader] = meshes.each_ref().map(|mesh| mesh.cache::<u8>("users").unwrap());
     let _held = guards(&meshes[0], &writer);
+    let _cascading = writer.invalidate("base").repeat_on_drop().cascade();
     fill_guarded(&reader);
-    assert_eq!(sim.block_on(meshes[0].leave()).writes_in_doubt, 4);
+    assert!(
+        reader.reserve("derived").fill_with_options(1, &EntryOptions::new().depends_on("base"))
+    );
+    assert_eq!(sim.block_on(meshes[0].leave()).writes_in_doubt, 5);
+    assert_eq!(reader.get("derived"), None);
     assert_eq!(reader.get_many(GUARDED), [None, None, None, None, Some(1)]);
 }
 
@@ -167,5 +175,16 @@ fn leaving_peer_invalidates_its_open_writes() {
         sim.leave(PeerAt(0));
         sim.run_for(3 * SECOND);
         assert_eq!(reader.get_many(keys), [None, None, other]);
+        assert!(!reader.shared.store.has_usage(Usage::Reported));
     }
+}
+
+#[test]
+fn peer_that_never_attaches_reports_another_peers_cascade() {
+    let (mut sim, meshes) = fleet::<2>();
+    let reader = meshes[1].cache::<u8>("pages").unwrap();
+    assert!(reader.reserve("/home").fill(1));
+    meshes[0].invalidate("pages", "header").cascade().try_now().unwrap();
+    sim.run_for(3 * SECOND);
+    assert!(reader.shared.store.has_usage(Usage::Reported));
 }
