@@ -23,7 +23,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// (single-flight). Loads affect only the local cache and are never published.
     ///
     /// A value that replaces a stale one keeps its tags, dependencies and lease, but the loader
-    /// cannot attach any. Read keys that have some with [`get_or_load_with`](Self::get_or_load_with).
+    /// cannot attach any. For such keys, use [`get_or_load_with`](Self::get_or_load_with).
     ///
     /// # Examples
     ///

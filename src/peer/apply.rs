@@ -14,7 +14,7 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::{Driver, Event, Peer};
 use crate::bugs::Bug;
-use crate::registry::{AnyCache, Invalidation, OPEN_WRITE_REASON};
+use crate::registry::{AnyCache, Invalidation};
 use crate::{log, trace};
 
 impl Peer {
@@ -112,13 +112,8 @@ impl Peer {
                             hashes.clear();
                         }
                         (RecordKind::Cascade, records) => {
-                            let reason = note.as_ref().and_then(|it| it.reason.as_deref());
-                            if reason != Some(OPEN_WRITE_REASON) {
-                                cache.note_cascade();
-                            }
                             records.hashes_into(hasher, hashes);
-                            let keys = hashes.drain(..).map(KeyHash);
-                            keys.for_each(|hash| cache.apply_as(soft, Invalidation::Cascade(hash)));
+                            cache.apply_cascades(hashes.drain(..).map(KeyHash), note.as_ref());
                         }
                         (RecordKind::Namespace, _) | (_, Records::Hashes(_)) => {
                             cache.apply_all(note.as_ref());

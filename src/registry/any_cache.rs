@@ -12,7 +12,7 @@ use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 
 use super::auditable::Auditable;
-use super::{Invalidation, OpenWrites, REGION_FLUSH_REASON, Repeats};
+use super::{Invalidation, OPEN_WRITE_REASON, OpenWrites, REGION_FLUSH_REASON, Repeats};
 use crate::types::Figure;
 
 /// A cache with its value type erased.
@@ -85,6 +85,15 @@ impl dyn AnyCache {
             self.end_leases();
         }
         self.apply_as(note.is_some_and(|note| note.soft), Invalidation::ALL);
+    }
+
+    /// Applies another peer's cascades.
+    pub(crate) fn apply_cascades(&self, keys: impl Iterator<Item = KeyHash>, note: Option<&Note>) {
+        if note.and_then(|it| it.reason.as_deref()) != Some(OPEN_WRITE_REASON) {
+            self.note_cascade();
+        }
+        let soft = note.is_some_and(|it| it.soft);
+        keys.for_each(|hash| self.apply_as(soft, Invalidation::Cascade(hash)));
     }
 
     /// Applies an invalidation, soft or hard.

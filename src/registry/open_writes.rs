@@ -13,7 +13,7 @@ use weft_proto::wire::record::RecordKind;
 use super::Registry;
 use crate::publish::Outgoing;
 
-/// The reason of a record that cascades only because its write could still be told to. Peers
+/// The reason of a record that cascades only because its write might still do so. Peers
 /// recognise it by this text, and do not conclude that the application uses dependencies.
 pub(crate) const OPEN_WRITE_REASON: &str = "the writer left during a write";
 /// Enough for about a thousand concurrent writes to one cache, in 16 KiB.

@@ -40,7 +40,7 @@ pub enum Usage {
     LoadsCannotAttach = 128,
     /// A key that had attachments has been stored without naming them.
     Stripped = 256,
-    /// A tag has been invalidated or a lease has ended. The caller notes the application's cascades.
+    /// A tag has been invalidated or a lease has ended. The caller notes cascades.
     Invalidated = 512,
     /// [`Store::take_unreached`] has returned `true`.
     Reported = 1_024,
