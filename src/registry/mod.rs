@@ -340,6 +340,19 @@ impl Registry {
         self.caches().into_iter().map(|(_, cache)| cache.housekeep()).chain(doubts).min()
     }
 
+    /// Does all housekeeping that is due, and returns the delay until the next write in doubt.
+    ///
+    /// The caches' delays are ignored, because they depend on when real threads unpin. Housekeeping
+    /// removes entries after a lease expires, so a run that followed them would not replay.
+    #[cfg(feature = "sim")]
+    pub(crate) fn housekeep_simulated(&self) -> Option<Duration> {
+        let doubts = self.resolve_doubts();
+        for (_, cache) in self.caches() {
+            while cache.housekeep().is_zero() {}
+        }
+        doubts
+    }
+
     /// Returns this process's cache for a shared namespace, if it has one.
     pub(crate) fn cache_named(&self, name: &str) -> Option<Arc<dyn AnyCache>> {
         self.read().get(name).filter(|entry| !entry.namespace.is_local)?.cache()

@@ -40,8 +40,8 @@ const DATAGRAMS_PER_ITERATION: usize = 32;
 const DATAGRAM_OVERHEAD_BYTES: usize = 512;
 /// How far [`Bug::HorizonOptimistic`] moves the horizon ahead.
 const HORIZON_ERROR: Duration = Duration::from_secs(2);
-/// The housekeeping interval of a process that has no caches yet.
-const IDLE_HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest time between two runs of housekeeping.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of iterations between full invariant checks, or the member count if that is larger,
 /// because their cost grows with it. The cheap checks run on every iteration.
 const FULL_CHECK_INTERVAL: u64 = 256;
@@ -370,9 +370,9 @@ impl Process {
         let busy = self.per_datagram * u32::try_from(received).unwrap_or(u32::MAX);
         self.busy_until = transport.now + super::links::nanos(busy);
         if transport.now >= self.housekeep_at {
-            let interval = self.registry.housekeep();
+            let next_doubt = self.registry.housekeep_simulated().unwrap_or(Duration::MAX);
             self.housekeep_at =
-                transport.now + super::links::nanos(interval.unwrap_or(IDLE_HOUSEKEEPING_INTERVAL));
+                transport.now + super::links::nanos(next_doubt.min(HOUSEKEEPING_INTERVAL));
         }
         self.iterations += 1;
         let interval = FULL_CHECK_INTERVAL.max(self.station.peer.node.live_members() as u64);
