@@ -108,6 +108,14 @@ def test_waiter_takes_over_from_a_stuck_loader(cache, pool, monkeypatch):
     source.released.set()
 
 
+def test_new_caller_does_not_wait_for_an_overdue_load(cache, pool, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(_loads, "WAIT_MAX_S", 0)
+        start(pool, cache, source := Source(), 0)
+    assert cache.get_or_load("key", source) == 2
+    source.released.set()
+
+
 def test_recursion_runs_the_function_directly(cache):
     @cache.cached(key="same")
     def depth(left):

@@ -9,6 +9,7 @@ finds began after its call, so it can take that result. It thus waits for two lo
 import contextlib
 import pickle
 import threading
+import time
 import types
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import ContextVar
@@ -17,7 +18,7 @@ from typing import Any
 
 from . import _native
 
-# A caller that has waited this long loads for itself. The loader may need a lock that it holds.
+# Callers stop waiting for a load of this age. It may hang, or need a lock that one of them holds.
 WAIT_MAX_S = 30.0
 MISSING: Any = object()
 _SINGLE_USE = (types.GeneratorType, types.AsyncGeneratorType, types.CoroutineType, map, filter, zip)
@@ -37,6 +38,7 @@ class Flight:
         self.flights, self.slot, self.reservation = flights, slot, reservation
         self.thread = threading.get_ident()
         self.enclosing = _enclosing.get()
+        self.overdue_at = time.monotonic() + WAIT_MAX_S
         self.is_done = False
         # Neither is set if the loader was cancelled or interrupted.
         self.stored: Any = MISSING
@@ -79,26 +81,29 @@ class Flight:
         return other in seen
 
     def wait(self) -> None:
-        """Blocks until the flight is done, or for the longest allowed time."""
+        """Blocks until the flight is done or overdue."""
         # Looked up now, because gevent may have replaced it.
         lock = threading.Lock()
         lock.acquire()
         with self._waking(lock.release):
             if not self.is_done:
-                lock.acquire(timeout=WAIT_MAX_S)
+                lock.acquire(timeout=self._time_left())
 
     async def wait_async(self) -> None:
         """Like `wait`. The flight may belong to another thread or event loop."""
         import asyncio  # See `_async`.
 
         loop, event = asyncio.get_running_loop(), asyncio.Event()
-        timer = loop.call_later(WAIT_MAX_S, event.set)
+        timer = loop.call_later(self._time_left(), event.set)
         try:
             with self._waking(lambda: loop.call_soon_threadsafe(event.set)):
                 if not self.is_done:
                     await event.wait()
         finally:
             timer.cancel()
+
+    def _time_left(self) -> float:
+        return max(0.0, self.overdue_at - time.monotonic())
 
     @contextlib.contextmanager
     def _waking(self, waker: Callable[[], object]) -> Iterator[None]:
