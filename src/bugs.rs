@@ -201,7 +201,7 @@ impl CausalBug {
     }
 }
 
-/// A bug that leaves a cached value stale although every record is delivered.
+/// A bug that leaves a cached value stale, or its readers waiting, although no record is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StalenessBug {
@@ -225,6 +225,10 @@ pub enum StalenessBug {
     StripsAttachments,
     /// Records that overtook others are not applied again.
     IgnoresGaps,
+    /// A load is never overdue.
+    JoinsHungLoads,
+    /// A fetch takes a value that was not stored only from a load that it has started.
+    RetriesForever,
 }
 
 thread_local! {

@@ -133,8 +133,8 @@ pub mod watch;
 
 #[doc(inline)]
 pub use crate::cache::{
-    Answer, Cache, CacheBuilder, CacheError, CacheStats, EntryOptions, Load, LoadError, Write,
-    WriteError,
+    Answer, Cache, CacheBuilder, CacheError, CacheStats, EntryOptions, FlattenErr, Load, LoadError,
+    Write, WriteError,
 };
 #[doc(inline)]
 pub use crate::codec::{Codec, Raw};

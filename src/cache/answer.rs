@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use weft_cache::flight::Brought;
+use weft_cache::flight::{Arrival, Brought};
+use weft_cache::is_lease;
 
 use crate::publish::EntryOptions;
 
@@ -93,8 +94,8 @@ impl<V> Answer<V> {
         let mode = match self.mode {
             mode if kept.is_empty() => mode,
             FillMode::Options(it) if !it.states_tags() => FillMode::Renewed(kept, it.own_ttl()),
-            FillMode::Remote { tags, ttl, age } if tags.is_empty() => {
-                FillMode::Remote { tags: kept, ttl, age }
+            FillMode::Remote { tags, ttl, age, requested_at } if tags.is_empty() => {
+                FillMode::Remote { tags: kept, ttl, age, requested_at }
             }
             mode => mode,
         };
@@ -124,9 +125,9 @@ pub(crate) enum FillMode {
     Renewed(Box<[u32]>, Option<Duration>),
     /// Received from another peer, with its tags and remaining time to live. That peer's load began
     /// `age` before the local one.
-    Remote { tags: Box<[u32]>, ttl: Option<Duration>, age: Duration },
+    Remote { tags: Box<[u32]>, ttl: Option<Duration>, age: Duration, requested_at: Arrival },
     /// Loaded by another peer that did not store it. It is not stored here either.
-    RemoteUncached,
+    RemoteUncached { requested_at: Arrival },
     /// Returned to the waiting callers without being stored.
     Uncached,
 }
@@ -137,7 +138,19 @@ impl FillMode {
         match self {
             Self::Options(options) => Self::Options(options.or_ttl(ttl)),
             Self::Renewed(tags, existing) => Self::Renewed(tags, existing.or(Some(ttl))),
-            Self::Plain(_) | Self::Remote { .. } | Self::RemoteUncached | Self::Uncached => self,
+            Self::Plain(_) | Self::Remote { .. } | Self::RemoteUncached { .. } | Self::Uncached => {
+                self
+            }
+        }
+    }
+
+    /// Returns `true` if the value comes from this peer's loader and has no lease.
+    pub(super) fn is_fenced(&self) -> bool {
+        match self {
+            Self::Options(options) => !options.has_lease(),
+            Self::Plain(tags) | Self::Renewed(tags, _) => !tags.iter().copied().any(is_lease),
+            Self::Remote { .. } | Self::RemoteUncached { .. } => false,
+            Self::Uncached => true,
         }
     }
 
@@ -149,7 +162,7 @@ impl FillMode {
                 !tags.is_empty()
             }
             // The other peer did not send the tags.
-            Self::RemoteUncached => true,
+            Self::RemoteUncached { .. } => true,
             Self::Uncached => false,
         }
     }

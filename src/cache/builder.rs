@@ -353,6 +353,21 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
+    /// Sets the time limit of a load. Unlimited by default.
+    ///
+    /// A load that exceeds it is dropped, and all of its callers get
+    /// [`LoadError::TimedOut`](crate::LoadError::TimedOut). This works on any executor, but not on
+    /// a cache inherited through a fork. It is also the default
+    /// [`hard_timeout`](crate::loading::LoadingBuilder::hard_timeout) of a loading cache.
+    ///
+    /// Without a limit, a load that takes over five seconds may be hung, so one of its waiters
+    /// starts another and the first value is used. Further loads follow after 10, 20 and then every
+    /// 30 seconds. Set a limit if loads are normally that slow.
+    pub const fn load_timeout(mut self, timeout: Duration) -> Self {
+        self.config.load_timeout = Some(timeout);
+        self
+    }
+
     /// Sets whether invalidations carry the full key instead of its 64-bit hash. Defaults to
     /// `false`.
     ///

@@ -36,6 +36,7 @@ pub(crate) struct Config {
     pub(super) announce_writes: Option<bool>,
     pub(super) keeps_stale: Option<bool>,
     pub(super) grace: Option<Duration>,
+    pub(crate) load_timeout: Option<Duration>,
     pub(super) full_keys: Option<bool>,
     /// The name of the codec for pushed values.
     pub(super) push: Option<String>,
@@ -128,6 +129,7 @@ impl Config {
         open.check("repeat_after", self.repeat_after, requested.repeat_after)?;
         open.check("announce_writes", self.announce_writes, requested.announce_writes)?;
         open.check("grace", self.grace, requested.grace)?;
+        open.check("load_timeout", self.load_timeout, requested.load_timeout)?;
         open.check("full_keys", self.full_keys, requested.full_keys)?;
         open.check("push", self.push.as_ref(), requested.push.as_ref())?;
         open.check("audit", self.audit.as_ref(), requested.audit.as_ref())?;

@@ -68,8 +68,7 @@ use crate::types::{Figure, Rules};
 ///         .build()?;
 ///
 ///     // Read through the cache. Concurrent misses of one key share one load.
-///     let id = "42".to_owned();
-///     let user = users.get_or_load("42", async move || load_user(&id).await).await?;
+///     let user = users.read_through("42", || load_user("42")).await?;
 ///     assert_eq!(users.get("42"), Some(user));
 ///
 ///     // Begin a write, update the database, then store the new value.
@@ -92,7 +91,7 @@ use crate::types::{Figure, Rules};
 /// | Task | Methods |
 /// | --- | --- |
 /// | Read cached values | [`get`](Self::get), [`with`](Self::with), [`get_many`](Self::get_many), [`scan`](Self::scan) |
-/// | Load on a miss | [`get_or_load`](Self::get_or_load), [`get_or_load_with`](Self::get_or_load_with), [`get_or_load_stale`](Self::get_or_load_stale) |
+/// | Load on a miss | [`read_through`](Self::read_through), [`get_or_load`](Self::get_or_load), [`get_or_load_with`](Self::get_or_load_with), [`get_or_load_stale`](Self::get_or_load_stale) |
 /// | Store a value read from the source | [`reserve`](Self::reserve), [`reserve_any`](Self::reserve_any) |
 /// | Change the source and the cache | [`write_through`](Self::write_through), [`begin_write`](Self::begin_write), [`begin_write_all`](Self::begin_write_all) |
 /// | Remove entries on all peers | [`invalidate`](Self::invalidate), [`invalidate_tag`](Self::invalidate_tag), [`invalidate_prefix`](Self::invalidate_prefix), [`invalidate_all`](Self::invalidate_all) |

@@ -1,18 +1,22 @@
 //! Read-through loading with single-flight deduplication of concurrent misses.
 
-use std::any::TypeId;
 use std::error::Error;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
-use weft_cache::flight::{self, Brought, Flights, LoadFailure, Loads, Observer};
+use futures_util::future::BoxFuture;
+use weft_cache::flight::{
+    Arrival, Brought, Caller, Flights, LoadFailure, Loads, Outcome, PATIENCE, Stall,
+};
 use weft_cache::{EntryMeta, Store, Ticket, Usage};
 use weft_proto::id::KeyHash;
 
 use super::Shared;
 use super::answer::{Answer, FillMode, Load};
 use super::handle::Cache;
+use crate::bugs::StalenessBug;
 use crate::trace::LoadTrace;
 use crate::types::LoadError;
 
@@ -28,22 +32,24 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// # Examples
     ///
     /// ```
+    /// # struct Db; impl Db { async fn user(&self, id: &str) -> std::io::Result<String> { Ok(format!("user {id}")) } }
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # async fn from_database(id: &str) -> Result<String, std::io::Error> { Ok(format!("user {id}")) }
+    /// # let (db, id) = (Db, "ann");
     /// let mesh = weft::Mesh::standalone("shop").start().await?;
     /// let users = mesh.cache::<String>("users")?;
-    /// let id = "ann".to_owned();
-    /// let ann = users.get_or_load("ann", async move || from_database(&id).await).await?;
-    /// assert_eq!(users.get("ann"), Some(ann));
+    /// let ann = users.read_through(id, || db.user(id)).await?;
+    /// assert_eq!(users.get(id), Some(ann));
     /// # Ok(()) }
     /// ```
     ///
     /// # Execution and cancellation
     ///
-    /// No task is spawned. The waiting callers poll the load, on their own threads and runtimes. It
-    /// can outlive the caller that started it, so the loader must own its data: clone what it needs
-    /// and use `async move`. A caller that is cancelled or stops polling does not hold up the
-    /// others. The load is dropped when its last caller is.
+    /// The loader runs within this call, on any executor, so it can borrow. If the call is
+    /// cancelled, the newest waiter starts again with its own loader. If loads can take longer than
+    /// any caller waits, use [`get_or_load`](Self::get_or_load).
+    ///
+    /// A load that hangs delays other callers for five seconds. See
+    /// [`load_timeout`](super::CacheBuilder::load_timeout).
     ///
     /// # What is cached
     ///
@@ -54,26 +60,64 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// - A value that alone exceeds the cache's maximum weight is returned but not stored.
     /// - Errors are not cached. The next caller starts a new load.
     ///
-    /// Callers whose loaders have different error types do not share a load. To set tags or a time
-    /// to live, use [`get_or_load_with`](Self::get_or_load_with) or [`reserve`](Self::reserve).
+    /// Callers whose loaders have different error types do not share a load.
     ///
     /// # Nested loads
     ///
     /// A loader may load other keys, from this cache or others. If it waits for its own key,
     /// directly or through other loads, it gets [`LoadError::Recursive`]. A cycle that passes
-    /// through a separate task or thread is not detected, and deadlocks until the callers give up.
+    /// through a separate task or thread is not detected, and is treated as a hung load.
     ///
     /// # Errors
     ///
-    /// Returns a [`LoadError`] if the key is too long, or if the loader fails or panics. For
-    /// loaders that return `anyhow::Error`, see [`LoadError::into_error`].
-    #[doc(alias(
-        "get_with",
-        "try_get_with",
-        "get_or_insert_with",
-        "read_through",
-        "single_flight"
-    ))]
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails, panics or times out.
+    /// For loaders that return `anyhow::Error`, see [`FlattenErr`](super::FlattenErr).
+    #[doc(alias("get_with", "try_get_with", "get_or_insert_with", "single_flight"))]
+    pub async fn read_through<K, F, L, E>(&self, key: K, loader: F) -> Result<V, LoadError<E>>
+    where
+        K: AsRef<[u8]>,
+        F: FnOnce() -> L,
+        L: Future<Output = Result<V, E>>,
+        E: Send + Sync + 'static,
+    {
+        let key = key.as_ref();
+        let shared = &self.shared;
+        shared.begin_read(key)?;
+        let hash = shared.hash(key);
+        if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
+            return Ok(found);
+        }
+        let caller = self.miss(hash, key).await;
+        let options = FillMode::Plain(shared.store.tags_to_keep(hash, key));
+        let load = move || loader().map_ok(|value| Brought { value, options });
+        let trace = LoadTrace::current(self.namespace());
+        // Boxing keeps the future of a hit small.
+        self.result(Box::pin(caller.load_borrowed(move || trace.run(load))).await)
+    }
+
+    /// Like [`read_through`](Self::read_through), but the load can outlive the caller that started
+    /// it, so callers that each give up sooner still fill the cache.
+    ///
+    /// The loader must own its data: clone what it needs and use `async move`. No task is spawned.
+    /// The waiting callers poll the load, on their own threads and runtimes, and it is dropped with
+    /// the last of them.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn from_database(id: &str) -> Result<String, std::io::Error> { Ok(format!("user {id}")) }
+    /// let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let users = mesh.cache::<String>("users")?;
+    /// let id = "ann".to_owned();
+    /// let ann = users.get_or_load("ann", async move || from_database(&id).await).await?;
+    /// assert_eq!(users.get("ann"), Some(ann));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails, panics or times out.
     pub async fn get_or_load<K, F, L, E>(&self, key: K, loader: F) -> Result<V, LoadError<E>>
     where
         K: AsRef<[u8]>,
@@ -91,12 +135,26 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         self.load_with_old_tags(hash, key, loader).await
     }
 
-    /// Waits for a loading cache's load of `key`. A load that follows finds its value, if it stored one.
-    async fn wait_for_fetch(&self, hash: KeyHash, key: &[u8]) {
-        let is_fetch = |error| error == TypeId::of::<LoaderError>();
-        if let Some(fetch) = Observer::find(&self.shared, hash, key, is_fetch) {
-            fetch.ended().await;
-        }
+    /// Records a miss, and waits for a loading cache's load of `key`, which may store the value.
+    async fn miss<'a, E: Send + Sync + 'static>(
+        &'a self,
+        hash: KeyHash,
+        key: &'a [u8],
+    ) -> Caller<'a, Shared<V>, E> {
+        let never = StalenessBug::JoinsHungLoads.is_injected().then_some(Duration::MAX);
+        let caller =
+            Caller::new(&self.shared, hash, key, self.shared.config.load_timeout.or(never));
+        caller.observe::<LoaderError>().await;
+        caller
+    }
+
+    fn result<E>(&self, outcome: Outcome<V, E>) -> Result<V, LoadError<E>> {
+        let Some(result) = outcome else {
+            let error = LoadError::TimedOut(self.shared.config.load_timeout.unwrap_or_default());
+            self.shared.note_stall(&error);
+            return Err(error);
+        };
+        Ok(result?)
     }
 
     /// Runs a loader that cannot set tags. Its value takes those of the stale entry, if there is one.
@@ -111,12 +169,12 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         L: Future<Output = Result<V, E>> + Send + 'static,
         E: Send + Sync + 'static,
     {
-        self.wait_for_fetch(hash, key).await;
+        let caller = self.miss(hash, key).await;
         let kept = self.shared.store.tags_to_keep(hash, key);
         let load =
             move || loader().map_ok(|value| Brought { value, options: FillMode::Plain(kept) });
         let trace = LoadTrace::current(self.namespace());
-        Ok(flight::load(&self.shared, hash, key, move || trace.run(load)).await?)
+        self.result(Box::pin(caller.load(move || trace.run(load))).await)
     }
 }
 
@@ -146,7 +204,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// # Errors
     ///
-    /// Returns a [`LoadError`] if the key is too long, or if the loader fails or panics.
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails, panics or times out.
     pub async fn get_or_load_with<K, F, L, E>(&self, key: K, loader: F) -> Result<V, LoadError<E>>
     where
         K: AsRef<[u8]>,
@@ -161,7 +219,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
             return Ok(found);
         }
-        self.wait_for_fetch(hash, key).await;
+        let caller = self.miss(hash, key).await;
         let (owned_key, owner): (Box<[u8]>, _) = (key.into(), Arc::clone(shared));
         // Look up the stale value only after the load has begun, so that the fence covers it.
         let load = move || {
@@ -169,7 +227,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
             loader(load_request(&owner, hash, &owned_key)).map_ok(|it| it.into_load_result(kept))
         };
         let trace = LoadTrace::current(self.namespace());
-        Ok(flight::load(shared, hash, key, move || trace.run(load)).await?)
+        self.result(Box::pin(caller.load(move || trace.run(load))).await)
     }
 }
 
@@ -209,8 +267,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// within their [grace period](super::CacheBuilder::grace) are served in the same way.
     ///
     /// If the load fails, the first caller gets the error and the next caller retries. Only the
-    /// first caller drives the load: if it stops polling its future, the others keep getting the
-    /// old value. The reloaded entry keeps the tags, dependencies and lease of the stale one.
+    /// first caller drives the load: if it hangs, the others get the old value until the load is
+    /// [overdue](super::CacheBuilder::load_timeout). The reloaded entry keeps the tags,
+    /// dependencies and lease of the stale one.
     ///
     /// # Examples
     ///
@@ -228,7 +287,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// # Errors
     ///
-    /// Returns a [`LoadError`] if the key is too long, or if the loader fails or panics.
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails, panics or times out.
     pub async fn get_or_load_stale<K, F, L, E>(
         &self,
         key: K,
@@ -301,7 +360,7 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         // A rejected fill is not an error: the waiting callers still receive the value.
         let stored = match mode {
             FillMode::Uncached => return false,
-            FillMode::RemoteUncached => return true,
+            FillMode::RemoteUncached { .. } => return true,
             FillMode::Options(options) => {
                 self.with_load_meta((Some(&options), &[]), (ticket, hash), store)
             }
@@ -316,6 +375,43 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         };
         stored.unwrap_or_else(|error| self.trace_fill(hash, error));
         needs_validation
+    }
+
+    fn is_fenced(mode: &FillMode) -> bool {
+        mode.is_fenced()
+    }
+
+    fn requested_at(mode: &FillMode) -> Option<Arrival> {
+        match mode {
+            FillMode::Remote { requested_at, .. } | FillMode::RemoteUncached { requested_at } => {
+                Some(*requested_at)
+            }
+            _ => None,
+        }
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.registry.sleep(duration)
+    }
+
+    fn report(&self, stall: Stall) {
+        match stall {
+            Stall::Abandoned => self.note_stall(
+                &"their callers are cancelled first; check the source, or use `get_or_load`",
+            ),
+            _ => self.note_stall(&format_args!(
+                "they take over {} s and are started again; check the source, or set \
+                 `load_timeout` if that is normal",
+                PATIENCE.as_secs()
+            )),
+        }
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Shared<V> {
+    /// Counts a load that did not finish. If that keeps happening, it becomes a finding.
+    pub(crate) fn note_stall(&self, cause: &dyn fmt::Display) {
+        self.registry.note_refusal(&format!("loads of the cache {}", self.namespace.name), cause);
     }
 }
 

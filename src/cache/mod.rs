@@ -6,11 +6,11 @@
 //! # let mesh = weft::Mesh::standalone("shop").start().await?;
 //! # use std::time::Duration;
 //! let users = mesh.cache_builder("users").time_to_live(Duration::from_secs(600)).build()?;
-//! let name = users.get_or_load("42", async || std::io::Result::Ok("Ada")).await?;
+//! let name = users.read_through("42", async || std::io::Result::Ok("Ada")).await?;
 //!
 //! let write = users.begin_write("42").await?;
 //! // ... update the database ...
-//! write.commit("Ada Lovelace", &weft::EntryOptions::new()).await?;
+//! write.commit_value("Ada Lovelace").await?;
 //! assert_eq!((name, users.get("42")), ("Ada", Some("Ada Lovelace")));
 //! # Ok(()) }
 //! ```
@@ -20,9 +20,10 @@
 //! | Task | If you need to | Use |
 //! | --- | --- | --- |
 //! | Load | Set tags or a time to live in the loader | [`Cache::get_or_load_with`] |
+//! | | Finish a load that outlasts its caller | [`Cache::get_or_load`] |
 //! | | Serve the old value during a reload | [`Cache::get_or_load_stale`] |
-//! | | Have timeouts, batches, early refresh or one load per fleet | [`loading`](crate::loading) |
-//! | | Load in synchronous code, or borrow in the loader | [`Cache::reserve`] |
+//! | | Have batches, early refresh or one load per fleet | [`loading`](crate::loading) |
+//! | | Load in synchronous code | [`Cache::reserve`] |
 //! | Write | Report a change without its new value | [`Write::invalidate`], [`invalidation`](crate::invalidation) |
 //! | | Survive lagging replicas and killed writers | [`CacheBuilder::repeat_after`] |
 //! | | Finish without `await`, in a tier that does not wait | [`Write::insert`] |
@@ -45,6 +46,7 @@ mod confirm;
 mod counted;
 mod describe;
 mod digest;
+mod flatten;
 mod group;
 mod handle;
 mod load;
@@ -78,6 +80,7 @@ pub(crate) use self::config::{Reopened, ReplicaConfig};
 pub(crate) use self::confirm::RegionWait;
 pub use self::confirm::Unconfirmed;
 pub use self::describe::{Description, Explanation};
+pub use self::flatten::FlattenErr;
 pub use self::group::{BeginGroupWrite, GroupWrite};
 pub use self::handle::Cache;
 pub use self::load::{Loaded, Stale};

@@ -387,6 +387,18 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         confirmed(self.finish(value, options), confirmation, span)
     }
 
+    /// Like [`commit`](Self::commit), with the cache's own settings for the entry.
+    ///
+    /// # Errors
+    ///
+    /// The future fails with [`Unconfirmed`] if an immediate write is not confirmed in time.
+    pub fn commit_value(
+        self,
+        value: V,
+    ) -> impl Future<Output = Result<Written, Unconfirmed>> + Send + use<V> {
+        self.commit(value, &EntryOptions::new())
+    }
+
     /// Also invalidates the entries that depend on this key, on all peers, when the write ends.
     ///
     /// See [`Invalidate::cascade`](crate::Invalidate::cascade).

@@ -5,12 +5,12 @@ use weft_cache::Usage;
 
 use super::confirm::Unconfirmed;
 use super::handle::Cache;
-use crate::publish::EntryOptions;
 use crate::types::PublishError;
 #[cfg(doc)]
 use crate::{Tier, Write};
 
-/// An error returned by [`Cache::write_through`].
+/// An error returned by [`Cache::write_through`]. With `anyhow`, see
+/// [`FlattenErr`](super::FlattenErr).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum WriteError<E> {
@@ -65,7 +65,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let value = change().await.map_err(WriteError::Source)?;
         // Wrap the value so that, if `clone` panics, the write ends before the value is dropped.
         let value = self.shared.store.hold(value);
-        let committed = write.commit(value.value().clone(), &EntryOptions::new());
+        let committed = write.commit_value(value.value().clone());
         committed.await.map_err(WriteError::Unconfirmed)?;
         Ok(value.into_value())
     }

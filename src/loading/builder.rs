@@ -119,7 +119,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
         self
     }
 
-    /// Sets the time limit of a load, including any wait for a slot. Defaults to 30 seconds.
+    /// Sets the time limit of a load, including any wait for a slot. Defaults to the cache's
+    /// [`load_timeout`](CacheBuilder::load_timeout), or else 30 seconds.
     ///
     /// A load that exceeds it is cancelled. Its callers get a stale value if there is one, and
     /// otherwise [`FetchError::TimedOut`](crate::FetchError::TimedOut), or
@@ -157,7 +158,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// Each key ranks the peers in its own order (rendezvous hashing). On a miss, a peer asks the
     /// highest-ranked one, which returns its cached value or loads it. Peers that start cold or
     /// miss a just-invalidated key together thus query the source once. If the loading peer dies,
-    /// the next one takes over after a second.
+    /// the next one takes over after a second. If it leaves, that happens at once.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -220,7 +221,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
         // The loader may attach tags that writes omit, even before its first load.
         cache.shared.store.note_usage(weft_cache::Usage::WritesOmit);
         let max_staleness = cache.shared.config.max_staleness.map(unslewed);
-        let timeout = hard_timeout.unwrap_or(HARD_TIMEOUT);
+        let timeout = hard_timeout.or(cache.shared.config.load_timeout).unwrap_or(HARD_TIMEOUT);
         let requested = Arc::new(LoadSettings {
             soft_timeout,
             hard_timeout: timeout,

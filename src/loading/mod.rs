@@ -12,7 +12,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Prefer [`Cache::get_or_load`], unless you need an option of [`LoadingBuilder`]: timeouts with a
+//! Prefer [`Cache::read_through`], unless you need an option of [`LoadingBuilder`]: timeouts with a
 //! stale fallback, refresh-ahead, a limit on concurrent loads, or one load for the whole fleet.
 
 // Single-flight and fencing come from `weft_cache::flight`. This module adds the features that
@@ -21,14 +21,17 @@
 // | File | Contents |
 // | --- | --- |
 // | `loader` | The trait that applications implement |
+// | `batch` | Fetches of several keys |
 // | `builder` | Configuration |
 // | `failures` | Recently failed keys |
-// | `remote` | Cluster-wide single-flight |
+// | `remote`, `messages` | Cluster-wide single-flight |
 // | `waiting` | Waiting callers |
 
+mod batch;
 mod builder;
 mod failures;
 mod loader;
+mod messages;
 mod remote;
 #[cfg(feature = "sim")]
 #[cfg(test)]
@@ -38,30 +41,29 @@ mod weak;
 
 pub use self::builder::LoadingBuilder;
 pub use self::loader::Loader;
+pub(crate) use self::messages::fuzz_load_messages;
 #[cfg(feature = "planted")]
 pub(crate) use self::remote::RemoteLoader;
-pub(crate) use self::remote::fuzz_load_messages;
 pub use self::weak::WeakLoadingCache;
 
 use std::any::TypeId;
 use std::error::Error;
 use std::fmt;
 use std::ops::Deref;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt as _;
 use thiserror::Error;
-use tokio::sync::oneshot;
-use weft_cache::flight::{self, Brought, Landed, LoadFailure, Observer, Share};
+use weft_cache::flight::{self, Arrival, Brought, LoadFailure, Observer, Share};
 use weft_cache::{Entry, TimeSource};
 use weft_proto::id::KeyHash;
 
 use self::builder::{LoadSettings, NegativeCaching, OpenLoader};
 use self::failures::{Failures, RetryState};
 use self::loader::{AnyLoader, BoxFuture, LoadResult, LoaderError};
+use self::remote::Demand;
 use self::waiting::{SoftTimeout, Waiter};
+use crate::bugs::StalenessBug;
 use crate::cache::{Answer, Cache, FillMode, Load, Loaded, Shared, Stale, load_request};
 use crate::runtime::Runtime;
 use crate::trace::LoadTrace;
@@ -109,7 +111,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 ///
 /// **Shared loads.** `fetch` and `get_or_load` each wait for the other's load of a key, and use the
 /// value that it stores. If it stores none, they call their own loader, because their error types
-/// differ. `fetch` also does so after one hard timeout, or a soft timeout if it has a stale value.
+/// differ. They also do so once that load is [overdue](crate::CacheBuilder::load_timeout), and
+/// `fetch` after its hard timeout, or its soft timeout if it has a stale value.
 #[doc(alias("ReadThrough", "read_through"))]
 pub struct LoadingCache<V: Clone + Send + Sync + 'static> {
     cache: Cache<V>,
@@ -171,13 +174,20 @@ impl From<LoadFailure<LoaderError>> for FetchError {
     }
 }
 
-/// A key in a batch, and the channel to the load that waits for its result.
-type BatchEntry<V> = (KeyHash, Box<[u8]>, oneshot::Sender<LoadResult<V>>);
+/// The result of a lookup: an answer that is available now, or a load to wait for.
+enum Lookup<'a, V: Clone + Send + Sync + 'static> {
+    Ready(Result<Loaded<V>, FetchError>),
+    Pending(Miss<'a>, Pending<V>),
+}
 
-/// The result of a lookup: a value that is available now, or a load to wait for.
-enum Lookup<V: Clone + Send + Sync + 'static> {
-    Ready(Loaded<V>),
-    Pending(Pending<V>),
+/// A lookup that found no fresh value.
+#[derive(Clone, Copy)]
+struct Miss<'a> {
+    hash: KeyHash,
+    key: &'a [u8],
+    arrival: Arrival,
+    /// Whether a stale value was available as a fallback.
+    has_stale: bool,
 }
 
 enum Pending<V: Clone + Send + Sync + 'static> {
@@ -208,69 +218,21 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         if !self.cache.shared.store.is_here() {
             return self.fetch_in_fork(hash, key).await;
         }
-        match self.start_fetch(hash, key, || self.join(hash, key, false))? {
-            Lookup::Ready(loaded) => Ok(loaded),
-            Lookup::Pending(waiter) => {
-                let key_override =
-                    self.cache.shared.rules.find(key).and_then(|(_, policy)| policy.soft_timeout);
-                self.finish_fetch(hash, key, waiter, &mut self.soft_timeout(key_override)).await
-            }
-        }
-    }
-
-    /// Fetches several keys and returns one result per key, in the same order.
-    ///
-    /// Misses are loaded in [batches](Loader::BATCH) if supported, and otherwise concurrently.
-    pub async fn fetch_many<K: AsRef<[u8]>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> Vec<Result<V, FetchError>> {
-        let keys: Vec<K> = keys.into_iter().collect();
-        let (mut results, mut pending, mut batch) = (Vec::new(), Vec::new(), Vec::new());
-        let is_batched =
-            self.loading.loader.batch_size() > 1 && self.loading.settings.remote.is_none();
-        for key in keys.iter().map(AsRef::as_ref) {
-            let hash = self.cache.shared.hash(key);
-            if !self.cache.shared.store.is_here() || self.cache.shared.begin_read(key).is_err() {
-                results.push(self.fetch(key).await);
-                continue;
-            }
-            let (sender, receiver) = oneshot::channel::<LoadResult<V>>();
-            let lookup = self.start_fetch(hash, key, || {
-                if !is_batched {
-                    return self.join(hash, key, false);
-                }
-                let single_load = self.load_locally(hash, key);
-                let load = async move {
-                    match receiver.await {
-                        Ok(result) => result,
-                        // The batch did not handle this key.
-                        Err(_) => single_load.await,
-                    }
-                };
-                flight::join(&self.cache.shared, hash, key, self.track_outcome(hash, key, load))
+        let join = || self.join(hash, key, Demand::Newer);
+        let (mut lookup, mut soft_timeout) = (self.start_fetch(hash, key, join), None);
+        loop {
+            let (miss, pending) = match lookup {
+                Lookup::Ready(result) => return result,
+                Lookup::Pending(miss, pending) => (miss, pending),
+            };
+            let soft_timeout = soft_timeout.get_or_insert_with(|| {
+                let policy = self.cache.shared.rules.find(key);
+                self.soft_timeout(policy.and_then(|(_, policy)| policy.soft_timeout))
             });
-            match lookup {
-                Ok(Lookup::Ready(loaded)) => results.push(Ok(loaded.value)),
-                Ok(Lookup::Pending(load)) => {
-                    if matches!(&load, Pending::Fetch(load) if load.is_new) {
-                        batch.push((hash, Box::<[u8]>::from(key), sender));
-                    }
-                    pending.push((results.len(), hash, key, load));
-                    results.push(Err(FetchError::NoAnswer));
-                }
-                Err(error) => results.push(Err(error)),
-            }
+            let result = self.await_load(miss, pending, soft_timeout).await;
+            let retry = || self.follow(miss, self.join(hash, key, Demand::Retry));
+            lookup = result.map_or_else(retry, Lookup::Ready);
         }
-        if is_batched {
-            self.load_batches(batch);
-        }
-        let mut soft_timeout = self.soft_timeout(None);
-        for (index, hash, key, load) in pending {
-            let loaded = self.finish_fetch(hash, key, load, &mut soft_timeout).await;
-            results[index] = loaded.map(|loaded| loaded.value);
-        }
-        results
     }
 
     /// Reloads `key` even if it is cached, and returns the new value.
@@ -287,24 +249,13 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         if !self.cache.shared.store.is_here() {
             return self.fetch_in_fork(hash, key).await.map(|loaded| loaded.value);
         }
-        self.load_now(hash, key, true).await
-    }
-
-    /// Starts or joins a load of `key` and returns its result, ignoring any cached value.
-    async fn load_now(
-        &self,
-        hash: KeyHash,
-        key: &[u8],
-        force_reload: bool,
-    ) -> Result<V, FetchError> {
-        let mut load = self.wait_for(self.join(hash, key, force_reload), false)?;
-        let Landed { value, is_overtaken } = load.result().await?;
-        if load.is_new || !is_overtaken {
-            return Ok(value);
+        let arrival = Arrival::now(&self.cache.shared.store);
+        loop {
+            let mut load = self.wait_for(self.join(hash, key, Demand::Reload), arrival)?;
+            if let Some(usable) = load.result().await? {
+                return Ok(usable.value);
+            }
         }
-        // The joined load may predate a tag invalidation. See `finish_fetch`.
-        let mut load = self.wait_for(self.join(hash, key, force_reload), false)?;
-        load.result().await.map(|landed| landed.value)
     }
 
     fn soft_timeout(&self, key_override: Option<Duration>) -> SoftTimeout {
@@ -316,12 +267,12 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     }
 
     /// Looks up `key`, and starts or joins a load if necessary.
-    fn start_fetch(
+    fn start_fetch<'a>(
         &self,
         hash: KeyHash,
-        key: &[u8],
+        key: &'a [u8],
         join: impl FnOnce() -> Share<V, LoaderError>,
-    ) -> Result<Lookup<V>, FetchError> {
+    ) -> Lookup<'a, V> {
         let Shared { store, .. } = &*self.cache.shared;
         let found = store.with_stale(hash, key, |entry, is_stale| {
             let needs_refresh = !is_stale && self.needs_refresh(&entry);
@@ -331,9 +282,9 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
             None => false,
             Some((value, false, needs_refresh)) => {
                 if needs_refresh {
-                    self.refresh_in_background(hash, key);
+                    self.refresh_in_background(hash, key, join);
                 }
-                return Ok(Lookup::Ready(Loaded { value, stale: None }));
+                return Lookup::Ready(Ok(Loaded { value, stale: None }));
             }
             Some((value, true, _)) => {
                 let skip_load = match self.retry_state(hash) {
@@ -344,81 +295,78 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
                 if skip_load {
                     store.count_stale();
                     let stale = Some(Stale::SourceFailed);
-                    return Ok(Lookup::Ready(Loaded { value, stale }));
+                    return Lookup::Ready(Ok(Loaded { value, stale }));
                 }
                 true
             }
         };
+        let miss = Miss { hash, key, arrival: Arrival::now(store), has_stale };
         let is_other = |error| error != TypeId::of::<LoaderError>();
         if let Some(other) = Observer::find(&self.cache.shared, hash, key, is_other)
             && !self.is_loading(hash, key)
         {
-            let timeout = self.loading.settings.hard_timeout.min(TIMEOUT_MAX);
-            return Ok(Lookup::Pending(Pending::Other(
-                other,
-                self.loading.runtime.now() + timeout,
-            )));
+            let timeout = other.time_left(self.loading.settings.hard_timeout.min(TIMEOUT_MAX));
+            let deadline = self.loading.runtime.now() + timeout;
+            return Lookup::Pending(miss, Pending::Other(other, deadline));
         }
-        let share = join();
-        // Another load may have completed between the miss and joining.
-        if let Some(value) = store.peek(hash, key, |entry| entry.value().clone()) {
+        self.follow(miss, join())
+    }
+
+    /// Begins to wait for a load, unless another one has completed since the miss.
+    fn follow<'a>(&self, miss: Miss<'a>, share: Share<V, LoaderError>) -> Lookup<'a, V> {
+        let store = &self.cache.shared.store;
+        if let Some(value) = store.peek(miss.hash, miss.key, |entry| entry.value().clone()) {
             share.leave();
-            return Ok(Lookup::Ready(Loaded { value, stale: None }));
+            return Lookup::Ready(Ok(Loaded { value, stale: None }));
         }
-        self.wait_for(share, has_stale).map(|load| Lookup::Pending(Pending::Fetch(load)))
+        let forgets = StalenessBug::RetriesForever.is_injected();
+        match self.wait_for(share, if forgets { Arrival::now(store) } else { miss.arrival }) {
+            Ok(load) => Lookup::Pending(miss, Pending::Fetch(load)),
+            Err(error) => Lookup::Ready(Err(error)),
+        }
     }
 
     /// Waits for a load. Falls back to a stale value if the load fails or the soft timeout elapses.
-    async fn finish_fetch(
+    ///
+    /// Returns `None` if the caller needs the next load, which begins after its miss.
+    async fn await_load(
         &self,
-        hash: KeyHash,
-        key: &[u8],
+        Miss { hash, key, has_stale, .. }: Miss<'_>,
         pending: Pending<V>,
         soft_timeout: &mut SoftTimeout,
-    ) -> Result<Loaded<V>, FetchError> {
+    ) -> Option<Result<Loaded<V>, FetchError>> {
         let (runtime, store) = (&self.loading.runtime, &self.cache.shared.store);
         let mut load = match pending {
             Pending::Fetch(load) => load,
             Pending::Other(other, deadline) => {
                 let mut limit = self.soft_timeout(Some(deadline.duration_since(runtime.now())));
-                if soft_timeout.race(runtime, limit.race(runtime, other.ended())).await.is_none() {
-                    // With a stale value, the load below replaces one that may never end.
-                    if store.peek_stale(hash, key, |_, _| ()).is_none() {
-                        limit.race(runtime, other.ended()).await;
-                    }
+                // With a stale value, the next load replaces one that may never end.
+                if soft_timeout.race(runtime, limit.race(runtime, other.ended())).await.is_none()
+                    && store.peek_stale(hash, key, |_, _| ()).is_none()
+                {
+                    limit.race(runtime, other.ended()).await;
                 }
-                if let Some(value) = store.peek(hash, key, |entry| entry.value().clone()) {
-                    return Ok(Loaded { value, stale: None });
-                }
-                self.wait_for(self.join(hash, key, false), true)?
+                return None;
             }
         };
-        let mut may_predate_call = !load.is_new;
-        loop {
-            let result = if load.has_stale {
-                match soft_timeout.race(runtime, load.result()).await {
-                    Some(result) => result,
-                    None => match self.fallback_value(hash, key, Stale::SourceSlow) {
-                        Some(loaded) => return Ok(loaded),
-                        None => load.result().await,
-                    },
-                }
-            } else {
-                load.result().await
-            };
-            match result {
-                // One of the value's tags was invalidated, possibly before this caller joined.
-                // Retry once: the next load starts after that invalidation.
-                Ok(Landed { is_overtaken: true, .. }) if may_predate_call => {
-                    load = self.wait_for(self.join(hash, key, false), load.has_stale)?;
-                    may_predate_call = false;
-                }
-                Ok(Landed { value, .. }) => return Ok(Loaded { value, stale: None }),
-                Err(error) => {
-                    return self.fallback_value(hash, key, Stale::SourceFailed).ok_or(error);
-                }
+        let result = if has_stale {
+            match soft_timeout.race(runtime, load.result()).await {
+                Some(result) => result,
+                None => match self.fallback_value(hash, key, Stale::SourceSlow) {
+                    Some(loaded) => return Some(Ok(loaded)),
+                    None => load.result().await,
+                },
             }
+        } else {
+            load.result().await
+        };
+        if let Err(error @ (FetchError::TimedOut(_) | FetchError::Busy(_))) = &result {
+            self.cache.shared.note_stall(error);
         }
+        Some(match result {
+            Ok(usable) => Ok(Loaded { value: usable?.value, stale: None }),
+            Err(error) => self.fallback_value(hash, key, Stale::SourceFailed).ok_or(error),
+        })
     }
 
     /// Fetches `key` in a forked child, where the runtime's threads do not exist and load slots
@@ -436,7 +384,12 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     }
 
     /// Starts a background load, unless one is in flight or the key is backing off after a failure.
-    fn refresh_in_background(&self, hash: KeyHash, key: &[u8]) {
+    fn refresh_in_background(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        join: impl FnOnce() -> Share<V, LoaderError>,
+    ) {
         let store = &self.cache.shared.store;
         if !store.is_here()
             || self.is_loading(hash, key)
@@ -444,7 +397,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         {
             return;
         }
-        let share = self.join(hash, key, false);
+        let share = join();
         // An in-flight load may have completed since the caller checked the entry.
         let needs_refresh = store.peek(hash, key, |entry| self.needs_refresh(&entry));
         if share.is_new() && needs_refresh == Some(true) {
@@ -477,13 +430,13 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     fn wait_for(
         &self,
         share: Share<V, LoaderError>,
-        has_stale: bool,
+        arrival: Arrival,
     ) -> Result<Waiter<V>, FetchError> {
         match share.wait() {
             Ok(_wait) => {
                 let is_new = share.is_new();
-                let load = self.loading.runtime.spawn(share.ended());
-                Ok(Waiter { load, is_new, has_stale, _wait })
+                let load = self.loading.runtime.spawn(share.answer(arrival));
+                Ok(Waiter { load, is_new, _wait })
             }
             Err(_) => {
                 share.leave();
@@ -507,71 +460,19 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     }
 
     /// Joins the in-flight load of one key, or starts one.
-    ///
-    /// A new load returns a value newer than the cached one. With `force_reload`, another peer's
-    /// value is accepted only if it was loaded after this call.
-    fn join(&self, hash: KeyHash, key: &[u8], force_reload: bool) -> Share<V, LoaderError> {
+    fn join(&self, hash: KeyHash, key: &[u8], demand: Demand) -> Share<V, LoaderError> {
         let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
         let owned_key: Box<[u8]> = key.into();
         let load = async move {
-            if let Some(remote) = &loading.settings.remote {
-                let age = || shared.store.peek(hash, &owned_key, |entry| entry.age()).flatten();
-                // The other peer's copy may be only slightly younger, and due for a refresh too.
-                let max_age =
-                    if force_reload { Some(Duration::ZERO) } else { age().map(|age| age / 2) };
-                if let Some(sender) = remote
-                    .fetch(&shared, (hash, &owned_key), max_age, |time| loading.runtime.sleep(time))
-                    .await
-                {
-                    return sender;
-                }
+            let sleep = |time| loading.runtime.sleep(time);
+            if let Some(remote) = &loading.settings.remote
+                && let Some(result) = remote.fetch(&shared, (hash, &owned_key), demand, sleep).await
+            {
+                return result;
             }
             loading.load(&shared, hash, &owned_key).await
         };
         flight::join(&self.cache.shared, hash, key, self.track_outcome(hash, key, load))
-    }
-
-    /// Returns a future that calls this peer's loader for one key.
-    fn load_locally(
-        &self,
-        hash: KeyHash,
-        key: &[u8],
-    ) -> impl Future<Output = LoadResult<V>> + use<V> {
-        let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
-        let key: Box<[u8]> = key.into();
-        async move { loading.load(&shared, hash, &key).await }
-    }
-
-    /// Loads `keys` in batches, and sends each result to the load that waits for it.
-    fn load_batches(&self, mut keys: Vec<BatchEntry<V>>) {
-        while !keys.is_empty() {
-            let rest = keys.split_off(keys.len().min(self.loading.loader.batch_size()));
-            let batch = std::mem::replace(&mut keys, rest);
-            let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
-            self.loading.runtime.spawn(async move {
-                let load = |(hash, key, _): &BatchEntry<V>| load_request(&shared, *hash, key);
-                let loads = Vec::from_iter(batch.iter().map(load));
-                let tags = Vec::from_iter(loads.iter().map(|load| load.tags()));
-                let loaded = loading.with_hard_timeout(|loader| loader.load_many(loads));
-                // Unwind safety: any state left inconsistent belongs to the loader, which is simply
-                // called again.
-                let loaded = AssertUnwindSafe(loaded).catch_unwind().await;
-                let mut loaded = match loaded.unwrap_or(Err(LoaderError::Panicked)) {
-                    // The default `load_many`. Dropping the senders makes each key load itself.
-                    Ok(loaded) if loaded.is_empty() => return,
-                    Ok(loaded) => Ok(loaded.into_iter()),
-                    Err(error) => Err(error),
-                };
-                for ((.., sender), tags) in batch.into_iter().zip(tags) {
-                    let loaded = match &mut loaded {
-                        Ok(loaded) => loaded.next().unwrap_or(Err(LoaderError::NoAnswer)),
-                        Err(error) => Err(error.clone()),
-                    };
-                    // The receiver is gone if the key's load has already ended.
-                    let _ = sender.send(loaded.map(|answer| answer.or_tags(tags)));
-                }
-            });
-        }
     }
 
     /// Wraps `load` to record its outcome and to apply the time to live for negative caching.

@@ -14,6 +14,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,15 +22,18 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use tokio::sync::oneshot;
+use weft_cache::flight::{Arrival, Usable};
 use weft_cache::sync::woken;
 use weft_cache::{BootTime, TAGS_MAX, TimeSource, is_lease};
-use weft_proto::error::DropReason;
-use weft_proto::id::{Boot, KeyHash, Origin, PeerId, Seq};
+use weft_proto::id::{KeyHash, PeerId};
 use weft_proto::rng::mix;
 use weft_proto::wire::bytes::{Reader, Write as _};
 
 use super::failures::RetryState;
 use super::loader::{LoadResult, LoaderError};
+use super::messages::{
+    FAILED, LoadRequest, OVERTAKEN, RETRY, TIMED_OUT, UNLIMITED, VALUE, ValueResponse,
+};
 use super::{FetchError, LoadingCache};
 use crate::bugs::{Bug, Bugs, StalenessBug};
 use crate::cache::{Answer, Cache, FillMode, Shared};
@@ -62,16 +66,16 @@ const AGE_PRECISION: Duration = Duration::from_millis(50);
 /// The maximum length of the error message in a response.
 const ERROR_BYTES_MAX: usize = 1_024;
 
-/// The first byte of a response that carries a value. [`NO_HANDLER`] and [`DECLINED`] are also
-/// valid responses.
-const VALUE: u8 = 2;
-/// Followed by the error message.
-const FAILED: u8 = 3;
-/// Followed by the responder's hard timeout in nanoseconds. Requesters that predate this response
-/// treat it as silence and ask the next peer.
-const TIMED_OUT: u8 = 4;
-/// Encodes an unlimited age or time to live.
-const UNLIMITED: u64 = u64::MAX;
+/// What the caller that starts a load needs from another peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Demand {
+    /// A value that is newer than the cached one.
+    Newer,
+    /// The same, after one further load at most.
+    Retry,
+    /// A value that is not from its cache.
+    Reload,
+}
 
 /// A cache's state for requesting loads from other peers and serving their requests.
 pub(crate) struct RemoteLoader<V> {
@@ -82,94 +86,6 @@ pub(crate) struct RemoteLoader<V> {
     /// The peers to skip, and until when, in nanoseconds since system boot.
     backoffs: Mutex<BTreeMap<PeerId, u64>>,
     pub(crate) bugs: Bugs,
-}
-
-/// A request for the value of a key. Times are in nanoseconds.
-#[derive(Debug, PartialEq, Eq)]
-struct LoadRequest<'a> {
-    codec: &'a str,
-    /// The maximum age, at the time of the request, of a value that is already cached.
-    max_cached_age: u64,
-    /// The maximum age of any returned value, including the result of an in-flight load. Set if the
-    /// requester has a staleness bound, or has applied an invalidation that other peers may not
-    /// have.
-    max_result_age: u64,
-    /// The records that the requester has applied.
-    token: ConsistencyToken,
-    key: &'a [u8],
-}
-
-impl<'a> LoadRequest<'a> {
-    fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        out.put_u8(u8::try_from(self.codec.len()).unwrap_or_default());
-        out.extend_from_slice(self.codec.as_bytes());
-        out.put_u64(self.max_cached_age);
-        out.put_u64(self.max_result_age);
-        out.put_u32(
-            u32::try_from(self.token.positions().len())
-                .expect("invariant: the number of streams fits in a u32"),
-        );
-        for (origin, seq) in self.token.positions() {
-            [origin.peer.0, origin.boot.0, seq.0].into_iter().for_each(|word| out.put_u64(word));
-        }
-        out.extend_from_slice(self.key);
-        out
-    }
-
-    fn decode(bytes: &'a [u8]) -> Result<Self, DropReason> {
-        let mut reader = Reader::new(bytes);
-        let len = reader.u8()?;
-        let codec = std::str::from_utf8(reader.take(len.into())?);
-        let (max_cached_age, max_result_age, positions) =
-            (reader.u64()?, reader.u64()?, reader.u32()?);
-        let position = |_| {
-            let origin = Origin { peer: PeerId(reader.u64()?), boot: Boot(reader.u64()?) };
-            Ok((origin, Seq(reader.u64()?)))
-        };
-        let positions = (0..positions).map(position).collect::<Result<Vec<_>, DropReason>>()?;
-        if !positions.is_sorted_by(|(previous, _), (next, _)| previous < next) {
-            return Err(DropReason::BadSection);
-        }
-        let (codec, token) = (codec.unwrap_or_default(), ConsistencyToken::untruncated(positions));
-        Ok(Self { codec, max_cached_age, max_result_age, token, key: reader.rest() })
-    }
-}
-
-/// A response that carries a value. Times are in nanoseconds.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct ValueResponse<'a> {
-    /// How long before the request arrived the value's load began.
-    age: u64,
-    /// The remaining time to live.
-    ttl_nanos: u64,
-    /// Whether the requester may store the value.
-    is_cacheable: bool,
-    tags: Vec<u32>,
-    value: &'a [u8],
-}
-
-impl<'a> ValueResponse<'a> {
-    fn encode(&self) -> Vec<u8> {
-        let mut out = vec![VALUE];
-        [self.age, self.ttl_nanos].into_iter().for_each(|time| out.put_u64(time));
-        out.put_u8(u8::from(self.is_cacheable));
-        out.put_u8(
-            u8::try_from(self.tags.len()).expect("invariant: an entry has at most TAGS_MAX tags"),
-        );
-        self.tags.iter().for_each(|&tag| out.put_u32(tag));
-        out.extend_from_slice(self.value);
-        out
-    }
-
-    /// Decodes the bytes that follow the [`VALUE`] byte.
-    fn decode(bytes: &'a [u8]) -> Result<Self, DropReason> {
-        let mut reader = Reader::new(bytes);
-        let (age, ttl_nanos) = (reader.u64()?, reader.u64()?);
-        let is_cacheable = reader.u8()? != 0;
-        let tags = (0..reader.u8()?).map(|_| reader.u32()).collect::<Result<_, _>>()?;
-        Ok(Self { age, ttl_nanos, is_cacheable, tags, value: reader.rest() })
-    }
 }
 
 fn nanos(time: Duration) -> u64 {
@@ -279,16 +195,40 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
         &self,
         shared: &Shared<V>,
         (hash, key): (KeyHash, &[u8]),
-        max_cached_age: Option<Duration>,
+        demand: Demand,
         sleep: impl Fn(Duration) -> S,
     ) -> Option<LoadResult<V>> {
+        for demand in [demand, Demand::Retry] {
+            let max_cached_age =
+                match (demand, shared.store.peek(hash, key, |it| it.age()).flatten()) {
+                    (Demand::Newer, None) => UNLIMITED,
+                    // The other peer's copy may be only slightly younger, and due for a refresh too.
+                    (Demand::Newer, Some(age)) => nanos(age / 2),
+                    (Demand::Retry, None) => RETRY,
+                    (Demand::Retry | Demand::Reload, _) => 0,
+                };
+            if let Break(result) = self.ask(shared, (hash, key), max_cached_age, &sleep).await? {
+                return Some(result);
+            }
+        }
+        None
+    }
+
+    /// Makes one request of [`fetch`](Self::fetch). Continues if it was [overtaken](OVERTAKEN).
+    async fn ask<S: Future<Output = ()>>(
+        &self,
+        shared: &Shared<V>,
+        (hash, key): (KeyHash, &[u8]),
+        max_cached_age: u64,
+        sleep: impl Fn(Duration) -> S,
+    ) -> Option<ControlFlow<LoadResult<V>>> {
         let (mailbox, time) = (shared.registry().mailbox(), shared.registry().time());
         let peers = self.higher_ranked_peers(mailbox, hash, time.now());
         if peers.is_empty() || shared.is_local_key(key) {
             return None;
         }
         let codec = &self.request_codec(shared);
-        let max_cached_age = max_cached_age.map_or(UNLIMITED, nanos);
+        let requested_at = Arrival::now(&shared.store);
         // A token cannot cover changes that have been applied locally but not yet queued. Pairs
         // with the increment in `Shared::begin_change`.
         if shared.unqueued_changes.load(SeqCst) > 0 {
@@ -323,18 +263,21 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
                 .unwrap_or_default();
             guard.backoff = Duration::ZERO;
             match response.split_first() {
-                Some((&VALUE, body)) => return self.decode_value(shared, body).map(Ok),
+                _ if response == OVERTAKEN => return Some(Continue(())),
+                Some((&VALUE, body)) => {
+                    return Some(Break(Ok(self.decode_value(shared, body, requested_at)?)));
+                }
                 Some((&FAILED, text)) => {
                     guard.backoff = FAILURE_BACKOFF;
-                    return Some(Err(LoaderError::Source(source_error(&String::from_utf8_lossy(
-                        text,
-                    )))));
+                    let error = source_error(&String::from_utf8_lossy(text));
+                    return Some(Break(Err(LoaderError::Source(error))));
                 }
                 Some((&TIMED_OUT, limit)) => {
                     guard.backoff = UNRESPONSIVE_BACKOFF;
                     // With a longer timeout than the responder's, a local load may still finish.
                     let had_time = Reader::new(limit).u64().ok()? >= nanos(self.hard_timeout);
-                    return had_time.then_some(Err(LoaderError::TimedOut(self.hard_timeout)));
+                    return had_time
+                        .then_some(Break(Err(LoaderError::TimedOut(self.hard_timeout))));
                 }
                 _ if response == DECLINED => return None,
                 _ if response == NO_HANDLER => guard.backoff = NO_HANDLER_BACKOFF,
@@ -351,7 +294,12 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
     }
 
     /// Decodes a value response. Returns `None` if it is invalid or unusable on this peer.
-    fn decode_value(&self, shared: &Shared<V>, body: &[u8]) -> Option<Answer<V>> {
+    fn decode_value(
+        &self,
+        shared: &Shared<V>,
+        body: &[u8],
+        requested_at: Arrival,
+    ) -> Option<Answer<V>> {
         let ValueResponse { age, ttl_nanos, is_cacheable, tags, value } =
             ValueResponse::decode(body).ok()?;
         // Lease identifiers are local to each peer.
@@ -362,20 +310,24 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
         shared.store.count_load_by_other();
         let ttl = (ttl_nanos != UNLIMITED).then(|| Duration::from_nanos(ttl_nanos));
         let age = Duration::from_nanos(age);
-        let cached = FillMode::Remote { tags: tags.into(), ttl, age };
-        Some(Answer { value, mode: if is_cacheable { cached } else { FillMode::RemoteUncached } })
+        let cached = FillMode::Remote { tags: tags.into(), ttl, age, requested_at };
+        Some(Answer {
+            value,
+            mode: if is_cacheable { cached } else { FillMode::RemoteUncached { requested_at } },
+        })
     }
 
     /// Responds to another peer's request with the cached value, or with the result of `load`.
     ///
-    /// `load` receives the key and whether it must bypass cached values.
+    /// `load` joins or starts one load. It receives the key, what to ask of a further peer,
+    /// and the moment for which its value must be usable.
     pub(super) async fn respond<L>(
         &self,
         shared: &Shared<V>,
         request: RpcRequest,
-        load: impl Fn(Box<[u8]>, bool) -> L,
+        load: impl Fn(Box<[u8]>, Demand, Arrival) -> L,
     ) where
-        L: Future<Output = Result<V, FetchError>>,
+        L: Future<Output = Result<Option<Usable<V>>, FetchError>>,
     {
         let now = || shared.registry().time().now().as_nanos();
         let (bytes, arrived) = (request.bytes().to_vec(), now());
@@ -406,24 +358,25 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
         if found.is_none() && max_result_age < nanos(AGE_PRECISION) {
             return request.respond(DECLINED.to_vec());
         }
-        // An in-flight load may have begun too early for the age limit, but the next one cannot.
-        for _ in 0..if max_result_age == UNLIMITED { 1 } else { 2 } {
-            if found.is_some() {
-                break;
+        if found.is_none() {
+            let (store, is_last) = (&shared.store, [0, RETRY].contains(&max_cached_age));
+            let (arrival, max_age) = (Arrival::now(store), Duration::from_nanos(max_result_age));
+            if is_last {
+                shared.flights.close_if_doubtful::<LoaderError>(store, (hash, key), max_age);
             }
-            let loaded =
-                match load(key.into(), max_cached_age == 0 || max_result_age != UNLIMITED).await {
-                    Ok(loaded) => loaded,
-                    Err(error) => return request.respond(failure_response(&error)),
-                };
-            found = self.find(shared, (hash, key), arrived, max_result_age);
-            if found.is_none() && max_result_age == UNLIMITED {
-                // The value was not stored, because the loader said so or an invalidation overtook
-                // it.
-                let (age, ttl_nanos, is_cacheable) = (0, UNLIMITED, false);
-                let response =
-                    ValueResponse { age, ttl_nanos, is_cacheable, tags: Vec::new(), value: &[] };
-                found = Some((loaded, response));
+            let reloads = max_cached_age == 0 || max_result_age != UNLIMITED;
+            let demand = if reloads { Demand::Reload } else { Demand::Newer };
+            let loaded = match load(key.into(), demand, arrival).await {
+                Ok(loaded) => loaded.filter(|it| it.age.map_or(UNLIMITED, nanos) <= max_result_age),
+                Err(error) => return request.respond(failure_response(&error)),
+            };
+            // A value is not stored if the loader says so or an invalidation overtakes it.
+            let (age, ttl_nanos, is_cacheable, tags) = (0, UNLIMITED, false, Vec::new());
+            let unstored = ValueResponse { age, ttl_nanos, is_cacheable, tags, value: &[] };
+            let stored = self.find(shared, (hash, key), arrived, max_result_age);
+            found = stored.or_else(|| Some((loaded?.value, unstored)));
+            if found.is_none() && !is_last {
+                return request.respond(OVERTAKEN.to_vec());
             }
         }
         let encoded = found.and_then(|(value, response)| {
@@ -493,30 +446,16 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
 
     async fn respond(&self, request: RpcRequest) {
         let Some(remote) = &self.loading.settings.remote else { return };
-        let load = |key: Box<[u8]>, force_reload| async move {
+        let load = |key: Box<[u8]>, demand, arrival| async move {
             let hash = self.cache.shared.hash(&key);
             // A request that was sent during the failed load may arrive only after the failure.
             if self.retry_state(hash) == RetryState::BackingOff {
                 let error = source_error("loading this key recently failed on another peer");
                 return Err(FetchError::Source(error));
             }
-            self.load_now(hash, &key, force_reload).await
+            self.wait_for(self.join(hash, &key, demand), arrival)?.result().await
         };
         remote.respond(&self.cache.shared, request, load).await;
-    }
-}
-
-/// Fuzz target: checks that any bytes that decode as a request or a response round-trip.
-pub(crate) fn fuzz_load_messages(bytes: &[u8]) {
-    if let Ok(request) = LoadRequest::decode(bytes) {
-        assert_eq!(LoadRequest::decode(&request.encode()), Ok(request), "request must round-trip");
-    }
-    if let Ok(response) = ValueResponse::decode(bytes) {
-        assert_eq!(
-            ValueResponse::decode(&response.encode()[1..]),
-            Ok(response),
-            "response must round-trip"
-        );
     }
 }
 
@@ -529,7 +468,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         key: &[u8],
     ) -> Option<Answer<V>> {
         let never = |_| std::future::pending();
-        remote.fetch(&self.shared, (self.shared.hash(key), key), None, never).await?.ok()
+        remote.fetch(&self.shared, (self.shared.hash(key), key), Demand::Newer, never).await?.ok()
     }
 
     /// Returns the key that a load request asks for.
@@ -545,30 +484,10 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ) where
         L: Future<Output = Result<V, FetchError>>,
     {
+        let load = |key, demand, _| {
+            let loaded = load(key, demand == Demand::Reload);
+            async { Ok(Some(Usable { value: loaded.await?, age: None })) }
+        };
         remote.respond(&self.shared, request, load).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_round_trip_and_reject_truncation() {
-        let position = (Origin { peer: PeerId(1), boot: Boot(2) }, Seq(3));
-        let positions =
-            (0..40).map(|peer| (Origin { peer: PeerId(peer), ..position.0 }, position.1));
-        let token = ConsistencyToken::untruncated(positions.collect());
-        let request =
-            LoadRequest { codec: "raw", max_cached_age: 7, max_result_age: 8, token, key: b"ann" };
-        let bytes = request.encode();
-        assert_eq!(LoadRequest::decode(&bytes), Ok(request));
-        assert!((0..bytes.len() - 3).all(|len| LoadRequest::decode(&bytes[..len]).is_err()));
-        let (age, ttl_nanos, is_cacheable) = (2, 3, true);
-        let response =
-            ValueResponse { age, ttl_nanos, is_cacheable, tags: vec![4, 5], value: b"Ann" };
-        let bytes = response.encode();
-        assert_eq!(ValueResponse::decode(&bytes[1..]), Ok(response));
-        assert!((1..bytes.len() - 3).all(|len| ValueResponse::decode(&bytes[1..len]).is_err()));
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use weft_cache::flight::{Landed, LoadFailure, Wait};
+use weft_cache::flight::{LoadFailure, Usable, Wait};
 
 use super::FetchError;
 use super::loader::LoaderError;
@@ -11,18 +11,16 @@ use crate::runtime::{Runtime, Task};
 
 /// One caller's handle to an in-flight load.
 pub(super) struct Waiter<V> {
-    pub(super) load: Task<Result<Landed<V>, LoadFailure<LoaderError>>>,
+    pub(super) load: Task<Result<Option<Usable<V>>, LoadFailure<LoaderError>>>,
     /// Whether this caller started the load. If so, the task keeps running when the caller is
     /// cancelled.
     pub(super) is_new: bool,
-    /// Whether a stale value was available as a fallback.
-    pub(super) has_stale: bool,
     /// Registers the wait until this handle is dropped, so that recursive loads are detected.
     pub(super) _wait: Option<Wait>,
 }
 
 impl<V> Waiter<V> {
-    pub(super) async fn result(&mut self) -> Result<Landed<V>, FetchError> {
+    pub(super) async fn result(&mut self) -> Result<Option<Usable<V>>, FetchError> {
         // The task can only have been cancelled by the shutdown of its runtime.
         (&mut self.load).await.ok_or(FetchError::NoAnswer)?.map_err(FetchError::from)
     }

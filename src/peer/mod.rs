@@ -397,6 +397,7 @@ impl Peer {
                 }
                 Output::Member(event) => {
                     self.members_changed = true;
+                    self.requests.handle_member_event(&event);
                     self.extensions.members_changed();
                     self.replicas.members_changed(&self.node, now);
                     Event::Member(event)

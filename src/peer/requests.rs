@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use weft_cache::BootTime;
 use weft_proto::event::Marks;
 use weft_proto::id::{Origin, Seq};
+use weft_proto::member::MemberEvent;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 use weft_proto::wire::note::Priority;
@@ -192,6 +193,12 @@ impl Requests {
     /// Drives outgoing and incoming RPCs. Call this before sending packets.
     pub(crate) fn drive_rpc(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
         self.rpc.drive(node, registry.rpc(), now);
+    }
+
+    pub(crate) fn handle_member_event(&mut self, event: &MemberEvent) {
+        if let MemberEvent::Left(member) = event {
+            self.rpc.abandon(member.peer());
+        }
     }
 
     /// Handles a message from a member. Returns `false` if it is not an RPC message.

@@ -146,6 +146,10 @@ impl EntryOptions {
         !self.tags.is_empty()
     }
 
+    pub(crate) fn has_lease(&self) -> bool {
+        self.tags.iter().any(|tag| matches!(tag, Tag::Lease(_)))
+    }
+
     /// Sets the time to live, unless one is already set.
     pub(crate) fn or_ttl(mut self, ttl: Duration) -> Self {
         self.ttl.get_or_insert(ttl);

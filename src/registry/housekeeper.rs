@@ -3,8 +3,9 @@
 //! It sleeps for a second when idle, and is woken when an invalidation leaves entries to sweep. It
 //! exits after the registry is dropped and no removed entry is still waiting for readers.
 //!
-//! It also invalidates the keys of [dropped writes](super::doubts) again, because a standalone mesh
-//! has no event loop. If it has exited, the next wake-up restarts it.
+//! It also invalidates the keys of [dropped writes](super::doubts) again and wakes
+//! [timers](super::timers), because a standalone mesh has no event loop. If it has exited, the next
+//! wake-up restarts it.
 
 use std::sync::{Arc, Weak};
 use std::thread;

@@ -25,6 +25,7 @@ mod open_writes;
 mod repeat_timer;
 mod repeats;
 mod resumption;
+mod timers;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -60,6 +61,7 @@ pub(crate) use self::namespace::NamespaceRef;
 pub(crate) use self::open_writes::{Listed, OPEN_WRITE_REASON, OpenWrites};
 pub(crate) use self::repeats::{Repeats, SLOT as REPEAT_SLOT};
 pub(crate) use self::resumption::{Resumption, State};
+use self::timers::Timers;
 use crate::bugs::StalenessBug;
 use crate::finding::{Finding, Refusals};
 use crate::key_trace::KeyTraces;
@@ -127,6 +129,7 @@ pub(crate) struct Registry {
     /// `None` if the simulator drives housekeeping.
     housekeeper: Option<Housekeeper>,
     doubts: Mutex<Doubts>,
+    timers: Mutex<Timers>,
     /// When the next repeat of any cache is due, in nanoseconds since boot, or `u64::MAX`.
     next_repeat: AtomicU64,
     /// The progress of a warm restart.
@@ -164,6 +167,7 @@ impl Registry {
             region_traffic: Mutex::default(),
             housekeeper: Some(Housekeeper::new()),
             doubts: Mutex::default(),
+            timers: Mutex::default(),
             next_repeat: AtomicU64::new(u64::MAX),
             resumption: Resumption::default(),
             time: TimeSource::default(),
@@ -333,11 +337,12 @@ impl Registry {
         }
     }
 
-    /// Runs housekeeping once on every cache and on the writes in doubt. Returns the delay until
-    /// the next run, or `None` if there are neither.
+    /// Runs housekeeping once on every cache, write in doubt and timer. Returns the delay until
+    /// the next run, or `None` if there are none.
     pub(crate) fn housekeep(&self) -> Option<Duration> {
         let doubts = self.resolve_doubts();
-        self.caches().into_iter().map(|(_, cache)| cache.housekeep()).chain(doubts).min()
+        let caches = self.caches().into_iter().map(|(_, cache)| cache.housekeep()).min();
+        [doubts, caches, self.wake_timers()].into_iter().flatten().min()
     }
 
     /// Does all housekeeping that is due, and returns the delay until the next write in doubt.

@@ -1,12 +1,13 @@
 //! The event loop's side of RPC: fragmentation, retransmission and duplicate suppression.
 //!
 //! The requester periodically polls the responder, and the request fails if the responder goes
-//! silent.
+//! silent or leaves.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use weft_proto::id::{Namespace, Origin, PeerId};
+use weft_proto::member::MemberState;
 use weft_proto::node::Node;
 use weft_proto::time::Instant;
 
@@ -88,6 +89,11 @@ impl Endpoint {
         self.new_responses.push((rpc_id, response));
     }
 
+    /// Fails the requests to a peer that has left.
+    pub(crate) fn abandon(&mut self, peer: PeerId) {
+        self.outgoing.retain(|_, pending| pending.call.to != peer);
+    }
+
     /// Sends new requests and responses, and runs timers. Call this before sending packets.
     pub(crate) fn drive(&mut self, node: &mut Node, handlers: &Handlers, now: Instant) {
         let own = node.origin();
@@ -98,7 +104,9 @@ impl Endpoint {
                 let (rpc_id, bytes) = ((own, self.last_id), call.request.clone());
                 handlers.dispatch(&call.namespace, rpc_id, bytes);
             } else {
-                send_request(node, self.last_id, &call);
+                if !send_request(node, self.last_id, &call) && has_left(node, call.to) {
+                    continue;
+                }
                 self.timers.insert((retry_at, self.last_id));
             }
             let (received, has_replied, is_delivered, retries, polled_offset) =
@@ -315,10 +323,15 @@ fn fragments<'a>(
     })
 }
 
-fn send_request(node: &mut Node, id: u64, call: &RpcCall) {
-    for fragment in fragments(node, call.to, id, &call.request, 0) {
-        send(node, call.to, &call.namespace, &Message::Request(fragment));
-    }
+/// Returns `false` if the request could not be queued, for example because the peer is not live.
+fn send_request(node: &mut Node, id: u64, call: &RpcCall) -> bool {
+    fragments(node, call.to, id, &call.request, 0).all(|fragment| {
+        node.send_holding(call.to, &Message::Request(fragment).encode(call.namespace.as_str()))
+    })
+}
+
+fn has_left(node: &Node, peer: PeerId) -> bool {
+    node.members().any(|(member, state)| state == MemberState::Left && member.peer() == peer)
 }
 
 fn send_response(node: &mut Node, rpc_id: RpcId, name: &Namespace, response: &[u8], from: usize) {

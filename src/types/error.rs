@@ -265,26 +265,26 @@ impl From<NoMemory> for CacheError {
     }
 }
 
-/// An error returned by [`get_or_load`](crate::Cache::get_or_load) and its variants. Nothing was
+/// An error returned by [`read_through`](crate::Cache::read_through) and its variants. Nothing was
 /// stored.
 ///
 /// This type implements [`Error`](std::error::Error) if the loader's error `E` does, so `?`
 /// converts it to `Box<dyn Error + Send + Sync>` or `anyhow::Error`. Those two types do not
 /// implement `Error` themselves. If the loader returns one of them, call
-/// [`into_error`](Self::into_error) before `?`:
+/// [`flatten_err`](crate::FlattenErr::flatten_err):
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> anyhow::Result<()> {
 /// # let mesh = weft::Mesh::standalone("shop").start().await?;
 /// # let users = mesh.cache::<u32>("users")?;
-/// use weft::LoadError;
+/// use weft::FlattenErr as _;
 ///
 /// async fn from_database() -> anyhow::Result<u32> {
 ///     Ok("seven".parse()?)
 /// }
 ///
 /// async fn user(users: &weft::Cache<u32>) -> anyhow::Result<u32> {
-///     Ok(users.get_or_load("7", from_database).await.map_err(LoadError::into_error)?)
+///     users.read_through("7", from_database).await.flatten_err()
 /// }
 ///
 /// let error = user(&users).await.unwrap_err();
@@ -306,12 +306,18 @@ pub enum LoadError<E> {
     Panicked,
     /// A loader requested a key whose load is waiting for that loader, which would deadlock.
     Recursive,
+    /// The load exceeded this [`load_timeout`](crate::CacheBuilder::load_timeout).
+    TimedOut(Duration),
 }
 
 impl<E> fmt::Display for LoadError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Key(error) => return fmt::Display::fmt(error, f),
+            Self::TimedOut(after) => {
+                let remedy = "check the source or raise `load_timeout`";
+                return write!(f, "the load timed out after {after:?}; {remedy}");
+            }
             Self::Loader(_) => "the loader failed",
             Self::Panicked => "the loader panicked",
             Self::Recursive => "recursive load: a loader requested a key that is waiting for it",
@@ -332,9 +338,9 @@ impl<E: std::error::Error + 'static> std::error::Error for LoadError<E> {
 impl<E> LoadError<E> {
     /// Converts this into a type that implements [`Error`](std::error::Error).
     ///
-    /// Use this when the loader fails with `anyhow::Error`, `Box<dyn Error + Send + Sync>` or
-    /// another wrapper that does not implement `Error` itself. The result's `source` is the
-    /// loader's error.
+    /// This is for wrappers such as `anyhow::Error`, which do not implement `Error` themselves. The
+    /// result's `source` is the loader's error. On a `Result`, prefer
+    /// [`flatten_err`](crate::FlattenErr::flatten_err).
     pub fn into_error(self) -> impl std::error::Error + Send + Sync + 'static
     where
         E: AsRef<dyn std::error::Error + Send + Sync> + fmt::Debug + Send + Sync + 'static,
@@ -345,7 +351,7 @@ impl<E> LoadError<E> {
 
 /// The error type returned by [`LoadError::into_error`].
 #[derive(Debug)]
-struct Referring<E>(LoadError<E>);
+pub struct Referring<E>(pub(crate) LoadError<E>);
 
 impl<E> fmt::Display for Referring<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

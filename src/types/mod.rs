@@ -17,6 +17,7 @@ pub use self::codec::Json;
 pub use self::codec::Postcard;
 pub use self::codec::{Codec, CodecError, Raw};
 pub use self::digest::Digest;
+pub(crate) use self::error::Referring;
 pub use self::error::{
     CacheError, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, PublishError,
 };

@@ -158,6 +158,7 @@ pub(super) struct Fence {
     ticket_max: CachePadded<AtomicU64>,
     /// The number of the latest prefix or pattern invalidation.
     latest_prefix: AtomicU64,
+    latest_tag: AtomicU64,
     /// Bulk invalidations take their numbers under this lock, so a starting sweep sees all of them
     /// that have a number up to its own.
     pending: Mutex<PendingInvalidations>,
@@ -199,6 +200,7 @@ impl Fence {
             bare: UnattachedStamp::default(),
             ticket_max: CachePadded::new(AtomicU64::new(freeze::THAWED)),
             latest_prefix: AtomicU64::new(0),
+            latest_tag: AtomicU64::new(0),
             pending: Mutex::new(PendingInvalidations::default()),
             overflows: AtomicU64::new(0),
             patterns_widened: AtomicU64::new(0),
@@ -214,6 +216,11 @@ impl Fence {
     #[inline]
     pub(super) fn begin(&self, started_at: u64) -> Ticket {
         Ticket { seq: self.counter.load(Acquire).min(self.ticket_max.load(Acquire)), started_at }
+    }
+
+    /// Returns the number of the latest tag invalidation, including any that has returned.
+    pub(super) fn latest_tag(&self) -> u64 {
+        self.latest_tag.load(Acquire)
     }
 
     /// Like [`begin`](Self::begin), but the ticket's number is unique.
@@ -287,6 +294,7 @@ impl Fence {
     pub(super) fn invalidate_tag(&self, tag: u32, reach: Reach) -> bool {
         let mut pending = self.pending();
         let seq = self.advance();
+        self.latest_tag.store(seq.0, Release);
         self.tags[tag as usize % TAG_BUCKETS].store(seq.0, Release);
         self.unattached.stamp(reach.unattached, seq);
         self.bare.stamp(reach.bare, seq);

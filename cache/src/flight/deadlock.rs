@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::AcqRel;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
 use crate::sync::thread_local;
 
-/// A process-wide unique identifier of a load.
+/// A process-wide unique identifier of a load or a caller, in order of creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LoadId(u64);
 
@@ -32,7 +32,8 @@ thread_local! {
 impl LoadId {
     pub(super) fn new() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        Self(NEXT.fetch_add(1, Relaxed))
+        // Whatever preceded a lower ID is visible to the thread that takes a higher one.
+        Self(NEXT.fetch_add(1, AcqRel))
     }
 
     /// Runs `load`, marking it as the current load during each poll. Returns `None` if it panics.

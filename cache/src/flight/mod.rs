@@ -1,11 +1,12 @@
 //! Single-flight loading: concurrent misses of one key share one load and its result.
 //!
 //! A load is a shared future that its waiters poll. It continues if the caller that started it is
-//! cancelled, and is dropped with its last waiter. Nothing is spawned, so no runtime is needed.
+//! cancelled, and is dropped with its last waiter. Nothing is spawned, so no runtime is needed. A
+//! loader that borrows runs within its caller instead, and only its result is shared.
 //!
 //! The load stores its value once, fenced by the time it began. A caller does not join a load that
-//! began before an invalidation of the key, or that is older than the staleness bound allows. It
-//! starts a new load, and the old one continues for its existing waiters.
+//! began before an invalidation of the key, is older than the staleness bound allows, or is
+//! overdue. It starts a new load, and the old one continues for its existing waiters.
 //!
 //! Invariant: a load is in the table only while a caller holds it, so the table is bounded by the
 //! number of callers. Loaders, values and errors are neither called nor dropped under its locks.
@@ -13,37 +14,81 @@
 use std::any::{Any, TypeId};
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::marker::PhantomData;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::time::Duration;
 
 use weft_proto::id::KeyHash;
 
+mod caller;
 mod deadlock;
+mod handover;
+mod lead;
 mod observer;
+mod share;
 mod shared_future;
 
+#[doc(hidden)]
+pub use self::caller::{Caller, Outcome, PATIENCE};
 use self::deadlock::LoadId;
 pub use self::deadlock::{Recursive, Wait};
+use self::handover::Handover;
+use self::lead::Lead;
 pub use self::observer::Observer;
 use self::observer::Observers;
-use self::shared_future::{SharedFuture, WeakSharedFuture};
-use crate::sync::{Mutex, MutexGuard, PoisonError, quietly, thread_local};
+use self::share::WeakShare;
+#[doc(hidden)]
+pub use self::share::{Arrival, Usable};
+pub use self::share::{Landed, Share};
+use crate::sync::{Mutex, MutexGuard, PoisonError, thread_local};
 use crate::{Held, Store, Ticket};
 
 /// Number of shards in the table of in-flight loads. Contention is low, because a miss locks a
 /// shard twice, briefly, and its load takes far longer.
 const SHARDS: usize = 16;
 
-/// The result of a load: its value and whether it was overtaken. Waiters share the value through
-/// [`Held`], so none of them runs its destructor by accident. The error's type is part of the
-/// [`FlightKey`].
-type LoadResult<V> = Result<(Arc<Held<V>>, bool), LoadError>;
+/// The result of a load. The error's type is part of the [`FlightKey`].
+type LoadResult<V> = Result<Output<V>, LoadError>;
+
+/// A loaded value. Waiters share it through [`Held`], so none runs its destructor by accident.
+struct Output<V: Send + Sync + 'static> {
+    value: Arc<Held<V>>,
+    is_overtaken: bool,
+    is_fenced: bool,
+    /// The value reflects the invalidations before every arrival with a lower ID.
+    as_of: LoadId,
+}
+
+impl<V: Send + Sync + 'static> Clone for Output<V> {
+    fn clone(&self) -> Self {
+        Self { value: Arc::clone(&self.value), ..*self }
+    }
+}
 
 #[derive(Clone)]
 enum LoadError {
     Loader(Arc<dyn Any + Send + Sync>),
     Panicked,
+    /// The loader borrowed from a caller that was cancelled. A [`Caller`] restarts such a load.
+    Abandoned,
+}
+
+impl LoadError {
+    fn typed<E: Send + Sync + 'static>(self) -> LoadFailure<E> {
+        let Self::Loader(error) = self else { return LoadFailure::Panicked };
+        LoadFailure::Loader(error.downcast().expect("invariant: the flight key has the error type"))
+    }
+}
+
+/// A sign that the loads of a key are not finishing.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Stall {
+    /// A caller needs another load, because the previous one is overdue.
+    Overdue,
+    /// Two loads in a row have ended with the cancellation of their callers.
+    Abandoned,
 }
 
 /// The reason a load produced no value.
@@ -69,10 +114,48 @@ type FlightKey = (Arc<[u8]>, TypeId);
 
 /// An in-flight load that callers can join.
 struct Flight<V: Send + Sync + 'static> {
-    id: LoadId,
-    ticket: Ticket,
-    load: WeakSharedFuture<LoadResult<V>>,
+    load: WeakShare<V>,
+    terms: Terms<V>,
     observers: Observers,
+}
+
+/// How callers wait for a load. See `caller`.
+struct Terms<V: Send + Sync + 'static> {
+    /// The age at which the load is overdue.
+    patience: Duration,
+    /// An overdue load of the key that waiters keep running, and up to what age.
+    elder: Option<(WeakShare<V>, Duration)>,
+    handover: Handover,
+    /// Whether the load ends if its caller is cancelled.
+    is_borrowed: bool,
+    /// The number of loads that were abandoned while its caller waited for them.
+    abandoned: u32,
+}
+
+impl<V: Send + Sync + 'static> Terms<V> {
+    fn with_patience(patience: Duration) -> Self {
+        Self {
+            patience,
+            elder: None,
+            handover: Handover::default(),
+            is_borrowed: false,
+            abandoned: 0,
+        }
+    }
+}
+
+impl<V: Send + Sync + 'static> Flight<V> {
+    fn is_current(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
+        store.is_current(hash, key, self.load.start.ticket)
+    }
+
+    fn is_overdue(&self, store: &Store<V>) -> bool {
+        store.uptime().saturating_sub(self.load.start.at) >= self.terms.patience
+    }
+
+    fn is_joinable(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
+        self.is_current(store, hash, key) && !self.is_overdue(store)
+    }
 }
 
 struct FlightShard<V: Send + Sync + 'static> {
@@ -110,26 +193,29 @@ pub trait Loads: Send + Sync + 'static {
         value: &Self::Value,
         options: Self::Options,
     ) -> bool;
-}
 
-/// Removes a load from the table when dropped, which happens when the load finishes or loses its
-/// last waiter.
-struct Registration<C: Loads> {
-    cache: Arc<C>,
-    shard: usize,
-    flight_key: FlightKey,
-    id: LoadId,
-}
-
-impl<C: Loads> Drop for Registration<C> {
-    fn drop(&mut self) {
-        let mut table = self.cache.flights().shard(self.shard);
-        // A newer load may have replaced this one.
-        if table.loads.get(&self.flight_key).is_some_and(|flight| flight.id == self.id) {
-            let _woken_after_unlocking = table.loads.remove(&self.flight_key);
-            drop(table);
-        }
+    /// Returns `true` if a value was read after its load began, and only an invalidation in this
+    /// store can outdate it. That excludes copies from other stores, and values with a lease.
+    #[doc(hidden)]
+    fn is_fenced(_options: &Self::Options) -> bool {
+        false
     }
+
+    /// Returns when a copy was requested from another store, which can be after its load began.
+    #[doc(hidden)]
+    fn requested_at(_options: &Self::Options) -> Option<Arrival> {
+        None
+    }
+
+    /// Returns a timer. Without one, only new callers replace an overdue load.
+    #[doc(hidden)]
+    fn sleep(&self, _duration: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(std::future::pending())
+    }
+
+    /// Called once for each caller that a stall affects.
+    #[doc(hidden)]
+    fn report(&self, _stall: Stall) {}
 }
 
 /// Loads a key after a miss, or joins a load of the key that is already in flight.
@@ -149,33 +235,8 @@ where
     B: Into<Brought<C::Value, C::Options>>,
     E: Send + Sync + 'static,
 {
-    if !cache.store().is_here() {
-        let loaded = alone((Arc::as_ptr(cache).addr(), hash), loader).await;
-        return loaded.map(|output| output.into().value);
-    }
-    // Keep the loader for a retry, in case this caller joins another load.
-    let loader = Arc::new(Mutex::new(Some(loader)));
-    loop {
-        let loader_slot = Arc::clone(&loader);
-        let load = async move || {
-            let loader = loader_slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-            loader.expect("invariant: only the load that runs takes it")().await
-        };
-        let share = join(cache, hash, key, load);
-        // Another load may have finished between the miss and the join.
-        if let Some(found) = cache.store().peek(hash, key, |entry| entry.value().clone()) {
-            share.leave();
-            return Ok(found);
-        }
-        let (is_new, wait) = (share.is_new(), share.wait()?);
-        share.load.wait().await;
-        drop(wait);
-        match share.output()? {
-            // One of the value's tags was invalidated, possibly before this caller joined. Retry.
-            Landed { is_overtaken: true, .. } if !is_new => {}
-            Landed { value, .. } => return Ok(value),
-        }
-    }
+    let outcome = Caller::new(cache, hash, key, None).load(loader).await;
+    outcome.expect("invariant: the load has no timeout")
 }
 
 /// A loader's output: a value and its entry options.
@@ -190,70 +251,6 @@ pub struct Brought<V, O> {
 impl<V, O: Default> From<V> for Brought<V, O> {
     fn from(value: V) -> Self {
         Self { value, options: O::default() }
-    }
-}
-
-/// The result of a successful load.
-#[derive(Clone, Copy, Debug)]
-pub struct Landed<V> {
-    /// The value.
-    pub value: V,
-    /// Whether callers that joined the load must not use the value. It is too stale, or was not
-    /// stored, for example because a tag was invalidated, and they may have joined after that.
-    pub is_overtaken: bool,
-}
-
-/// A caller's handle to a shared load.
-pub struct Share<V: Send + Sync + 'static, E> {
-    id: LoadId,
-    is_new: bool,
-    load: SharedFuture<LoadResult<V>>,
-    error: PhantomData<fn() -> E>,
-}
-
-impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
-    /// Stops waiting for the load. This may drop application state that the load owns.
-    pub fn leave(self) {
-        quietly(|| drop(self.load));
-    }
-
-    /// Returns `true` if this caller started the load.
-    pub const fn is_new(&self) -> bool {
-        self.is_new
-    }
-
-    /// Registers the caller for deadlock detection. A caller that may itself be a load must hold
-    /// the result while it waits.
-    ///
-    /// # Errors
-    /// Returns [`Recursive`] if the load is already waiting for the caller.
-    pub fn wait(&self) -> Result<Option<Wait>, Recursive> {
-        Wait::begin(self.id)
-    }
-
-    /// Polls the load to completion and returns its result.
-    ///
-    /// # Errors
-    /// Returns [`LoadFailure`] if the load did not produce a value.
-    pub async fn ended(self) -> Result<Landed<V>, LoadFailure<E>> {
-        self.load.wait().await;
-        self.output()
-    }
-
-    fn output(self) -> Result<Landed<V>, LoadFailure<E>> {
-        match self.load.output() {
-            Ok((value, is_overtaken)) => {
-                let value = Arc::try_unwrap(value)
-                    .map_or_else(|held| held.value().clone(), Held::into_value);
-                Ok(Landed { value, is_overtaken })
-            }
-            Err(LoadError::Panicked) => Err(LoadFailure::Panicked),
-            Err(LoadError::Loader(error)) => {
-                let error =
-                    error.downcast().expect("invariant: the flight key includes the error type");
-                Err(LoadFailure::Loader(error))
-            }
-        }
     }
 }
 
@@ -287,7 +284,7 @@ where
 }
 
 /// Joins the key's in-flight load if its result is fresh enough for a new caller, and otherwise
-/// starts a new load.
+/// starts a new load. That one is never overdue, so `loader` must limit its own time.
 pub fn join<C, F, L, B, E>(
     cache: &Arc<C>,
     hash: KeyHash,
@@ -301,59 +298,18 @@ where
     B: Into<Brought<C::Value, C::Options>>,
     E: Send + Sync + 'static,
 {
-    let shard = shard_of(hash);
     let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
-    let mut table = cache.flights().shard(shard);
+    let table = cache.flights().shard(shard_of(hash));
     if let Some(flight) = table.loads.get(&flight_key)
-        && cache.store().is_current(hash, key, flight.ticket)
-        && let Some(load) = flight.load.upgrade()
+        && flight.is_joinable(cache.store(), hash, key)
+        && let Some(share) = flight.load.upgrade()
     {
-        return Share { id: flight.id, is_new: false, load, error: PhantomData };
+        return share;
     }
-    let (id, ticket) = (LoadId::new(), cache.store().begin_fill());
-    let started_at = cache.store().uptime();
-    let registration =
-        Registration { cache: Arc::clone(cache), shard, flight_key: flight_key.clone(), id };
-    let load = async move {
-        let registration = registration;
-        let output = loader().await;
-        let store = registration.cache.store();
-        store.loads.record_load(output.is_err(), store.uptime().saturating_sub(started_at));
-        let output = output.map_err(|error| LoadError::Loader(Arc::new(error)))?;
-        let Brought { value, options } = output.into();
-        let value = store.hold(value);
-        // Waiters get the value even if the store rejects it.
-        let must_be_stored = registration.cache.fill(
-            ticket,
-            hash,
-            &registration.flight_key.0,
-            value.value(),
-            options,
-        );
-        let (cache, key) =
-            (Arc::clone(&registration.cache), Arc::clone(&registration.flight_key.0));
-        // No caller can join after this. Callers that joined after one of the value's tags was
-        // invalidated must not use the value.
-        drop(registration);
-        let is_overtaken = must_be_stored && !cache.store().holds(hash, &key, ticket);
-        Ok((Arc::new(value), is_overtaken))
-    };
-    let owner = Arc::clone(cache);
-    let load = async move {
-        id.run(load).await.unwrap_or_else(|| {
-            let store = owner.store();
-            store.loads.record_load(true, store.uptime().saturating_sub(started_at));
-            Err(LoadError::Panicked)
-        })
-    };
-    let load = SharedFuture::new(load);
-    if !table.error_types.contains(&flight_key.1) {
-        table.error_types.push(flight_key.1);
-    }
-    let flight = Flight { id, ticket, load: load.downgrade(), observers: Observers::default() };
-    let _woken_after_unlocking = table.loads.insert(flight_key, flight);
-    drop(table);
-    Share { id, is_new: true, load, error: PhantomData }
+    let terms = Terms::with_patience(Duration::MAX);
+    let (lead, share) = Lead::enter(cache, table, (hash, flight_key), terms);
+    lead.share(loader);
+    share
 }
 
 /// Returns the table shard of a hash. Any even distribution will do.
@@ -386,18 +342,35 @@ impl<V: Send + Sync + 'static> Flights<V> {
         }
         let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
         let table = self.shard(shard_of(hash));
-        table
-            .loads
-            .get(&flight_key)
-            .is_some_and(|flight| store.is_current(hash, key, flight.ticket))
+        table.loads.get(&flight_key).is_some_and(|flight| flight.is_joinable(store, hash, key))
     }
 
-    /// Like [`is_loading`](Self::is_loading), but for any error type. Scans the in-flight loads.
+    /// Like [`is_loading`](Self::is_loading), but for any error type or age. Scans the loads.
     pub fn has_any(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
         store.is_here()
             && self.shard(shard_of(hash)).loads.iter().any(|((loading_key, _), flight)| {
-                **loading_key == *key && store.is_current(hash, key, flight.ticket)
+                **loading_key == *key && flight.is_current(store, hash, key)
             })
+    }
+
+    /// Makes the key's load overdue if it is older than `max_age`, or if any tag was invalidated
+    /// since it began. A caller that then joins a fenced load can use its value.
+    #[doc(hidden)]
+    pub fn close_if_doubtful<E: 'static>(
+        &self,
+        store: &Store<V>,
+        (hash, key): (KeyHash, &[u8]),
+        max_age: Duration,
+    ) {
+        let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
+        let mut table = self.shard(shard_of(hash));
+        if let Some(Flight { load: WeakShare { start, .. }, terms, .. }) =
+            table.loads.get_mut(&flight_key)
+            && (start.ticket.seq < store.latest_tag()
+                || store.uptime().saturating_sub(start.at) > max_age)
+        {
+            terms.patience = Duration::ZERO;
+        }
     }
 
     /// Returns the number of in-flight loads.

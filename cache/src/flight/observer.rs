@@ -6,6 +6,7 @@ use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use weft_proto::id::KeyHash;
 
@@ -19,6 +20,8 @@ pub struct Observer<C: Loads> {
     shard: usize,
     flight_key: FlightKey,
     load: LoadId,
+    started_at: Duration,
+    patience: Duration,
     own_id: LoadId,
     _wait: Option<Wait>,
 }
@@ -38,14 +41,24 @@ impl<C: Loads> Observer<C> {
         // In a forked child, inherited loads never finish and the lock may be held forever.
         let shard = cache.store().is_here().then(|| shard_of(hash))?;
         let table = cache.flights().shard(shard);
-        let (flight_key, load) = table.error_types.iter().find_map(|&error_type| {
+        let (flight_key, flight) = table.error_types.iter().find_map(|&error_type| {
             let flight_key: FlightKey = accepts(error_type).then(|| (key.into(), error_type))?;
             let flight = table.loads.get(&flight_key)?;
-            cache.store().is_current(hash, key, flight.ticket).then_some((flight_key, flight.id))
+            flight.is_joinable(cache.store(), hash, key).then_some((flight_key, flight))
         })?;
+        let (load, started_at) = (flight.load.start.id, flight.load.start.at);
+        let patience = flight.terms.patience;
         drop(table);
         let (cache, own_id) = (Arc::clone(cache), LoadId::new());
-        Some(Self { cache, shard, flight_key, load, own_id, _wait: Wait::begin(load).ok()? })
+        let _wait = Wait::begin(load).ok()?;
+        Some(Self { cache, shard, flight_key, load, started_at, patience, own_id, _wait })
+    }
+
+    /// Returns the time until the load is overdue or reaches the age `limit`.
+    #[doc(hidden)]
+    pub fn time_left(&self, limit: Duration) -> Duration {
+        let age = self.cache.store().uptime().saturating_sub(self.started_at);
+        self.patience.min(limit).saturating_sub(age)
     }
 
     /// Waits until the load has finished, or was dropped or replaced.
@@ -61,8 +74,8 @@ impl<C: Loads> Observer<C> {
     fn with_observers<T>(&self, edit: impl FnOnce(&mut BTreeMap<LoadId, Waker>) -> T) -> Option<T> {
         let mut table =
             self.cache.store().is_here().then(|| self.cache.flights().shard(self.shard))?;
-        let Flight { id, observers, .. } = table.loads.get_mut(&self.flight_key)?;
-        (*id == self.load).then(|| edit(&mut observers.0))
+        let Flight { load, observers, .. } = table.loads.get_mut(&self.flight_key)?;
+        (load.start.id == self.load).then(|| edit(&mut observers.0))
     }
 }
 

@@ -40,7 +40,7 @@ impl Wake for Waiters {
 
 enum Progress<T> {
     Pending(Pin<Box<dyn Future<Output = T> + Send>>),
-    /// A caller has taken the future and is polling it.
+    /// One caller has the future, and the others wait for it.
     Polling,
     Done(T),
 }
@@ -68,12 +68,30 @@ pub(super) struct SharedFuture<T> {
 pub(super) struct WeakSharedFuture<T>(Weak<Shared<T>>);
 
 impl<T: Clone + Send + 'static> SharedFuture<T> {
-    /// Shares `future`, which must not panic.
-    pub(super) fn new(future: impl Future<Output = T> + Send + 'static) -> Self {
-        let progress = Progress::Pending(Box::pin(future));
-        let state = Mutex::new(State { progress, contended: Wakers::new() });
+    /// Returns a handle whose waiters block until one call of [`supply`](Self::supply) or
+    /// [`complete`](Self::complete).
+    pub(super) fn promised() -> Self {
+        let state = Mutex::new(State { progress: Progress::Polling, contended: Wakers::new() });
         let waiters = Arc::default();
         Self::from_shared(Arc::new(Shared { state, waiters, callers: AtomicU64::new(0) }))
+    }
+
+    /// Shares `future`, which must not panic.
+    pub(super) fn supply(&self, future: impl Future<Output = T> + Send + 'static) {
+        self.release(Progress::Pending(Box::pin(future)));
+    }
+
+    pub(super) fn complete(&self, output: T) {
+        self.release(Progress::Done(output));
+    }
+
+    /// Ends [`Progress::Polling`], and wakes the callers that arrived meanwhile.
+    fn release(&self, progress: Progress<T>) {
+        let mut locked = lock(&self.shared.state);
+        locked.progress = progress;
+        let contended = mem::take(&mut locked.contended);
+        drop(locked);
+        contended.into_values().for_each(Waker::wake);
     }
 
     fn from_shared(shared: Arc<Shared<T>>) -> Self {
@@ -90,7 +108,7 @@ impl<T: Clone + Send + 'static> SharedFuture<T> {
         std::future::poll_fn(|context| self.poll(context)).await;
     }
 
-    fn poll(&self, context: &Context<'_>) -> Poll<()> {
+    pub(super) fn poll(&self, context: &Context<'_>) -> Poll<()> {
         let Shared { state, waiters, .. } = &*self.shared;
         let waker = contained(context.waker());
         let mut locked = lock(state);
@@ -121,11 +139,7 @@ impl<T: Clone + Send + 'static> SharedFuture<T> {
             }
         };
         let is_done = matches!(progress, Progress::Done(_));
-        let mut locked = lock(state);
-        locked.progress = progress;
-        let contended = mem::take(&mut locked.contended);
-        drop(locked);
-        contended.into_values().for_each(Waker::wake);
+        self.release(progress);
         if is_done {
             shared_waker.wake();
             return Poll::Ready(());

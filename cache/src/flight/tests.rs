@@ -21,7 +21,8 @@ impl Wake for WakeCounter {
 fn contended_waiter_is_woken_when_the_poller_is_cancelled() {
     let ((enter, entered), (leave, left)) = (mpsc::sync_channel(1), mpsc::sync_channel(1));
     let mut first = true;
-    let shared = SharedFuture::new(poll_fn(move |context| {
+    let shared = SharedFuture::promised();
+    shared.supply(poll_fn(move |context| {
         if !std::mem::take(&mut first) {
             return Poll::Ready(7);
         }
@@ -62,7 +63,8 @@ impl Wake for DropOnWake {
 fn waker_may_drop_the_task_it_wakes() {
     let source = Arc::new(Mutex::new((false, None::<Waker>)));
     let polled_source = Arc::clone(&source);
-    let load = SharedFuture::new(poll_fn(move |context| {
+    let load = SharedFuture::promised();
+    load.supply(poll_fn(move |context| {
         let mut source = polled_source.lock().unwrap();
         source.1 = Some(context.waker().clone());
         if source.0 { Poll::Ready(()) } else { Poll::Pending }

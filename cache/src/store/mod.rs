@@ -308,6 +308,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         Duration::from_nanos(self.clock.nanos())
     }
 
+    pub(super) fn latest_tag(&self) -> u64 {
+        self.fence.latest_tag()
+    }
+
     /// Stores a loaded value, unless the key was invalidated after the load began.
     ///
     /// Do not call this while [`is_clogged`](Self::is_clogged) returns `true`.

@@ -374,3 +374,44 @@ async fn caller_after_tag_invalidation_does_not_get_the_earlier_load() {
     assert_eq!(first.await.unwrap(), Ok(1));
     assert_eq!(second.await.unwrap(), Ok(2));
 }
+
+#[test]
+fn load_timeout_needs_no_runtime() {
+    let limit = Duration::from_millis(5);
+    let cache = Fixture::standalone().builder("users").load_timeout(limit).build().unwrap();
+    let hung = pending::<Result<u64, Infallible>>;
+    let error = pollster::block_on(cache.read_through("ann", hung)).unwrap_err();
+    assert!(error.to_string().contains("`load_timeout`"));
+    assert_eq!(pollster::block_on(cache.get_or_load("ann", hung)), Err(error));
+    assert_eq!(cache.flights(), 0);
+}
+
+#[tokio::test]
+async fn borrowing_loader_is_fenced_and_detects_recursion() {
+    let (cache, mut calls) = (Fixture::standalone().cache::<u64>("users"), 0);
+    let load = async || {
+        calls += 1;
+        assert_eq!(nested_load(cache.clone(), "ann").await, Err(LoadError::Recursive));
+        cache.invalidate("ann").await.unwrap();
+        Ok::<_, Infallible>(7)
+    };
+    assert_eq!(cache.read_through("ann", load).await, Ok(7));
+    assert_eq!((cache.get("ann"), cache.flights(), calls), (None, 0, 1));
+}
+
+#[tokio::test]
+async fn flattened_errors_keep_their_causes() {
+    use std::num::ParseIntError;
+    let cache = Fixture::standalone().cache::<u64>("users");
+    let failing = async || anyhow::Ok("seven".parse()?);
+    let error = cache.read_through("ann", failing).await.flatten_err().unwrap_err();
+    assert!(error.root_cause().is::<ParseIntError>());
+    assert!(
+        cache.write_through("ann", failing).await.flatten_err().unwrap_err().is::<ParseIntError>()
+    );
+    let boxed = async || Ok::<_, Box<dyn std::error::Error + Send + Sync>>(1);
+    let long_key = vec![0; 70_000];
+    assert!(cache.read_through(&long_key, boxed).await.flatten_err().is_err());
+    let error = cache.write_through(&long_key, boxed).await.flatten_err().unwrap_err();
+    assert!(error.is::<PublishError>());
+}

@@ -27,6 +27,15 @@ struct Cluster {
 impl Cluster {
     /// Starts peers whose loads take `time` and return a value of `bytes` bytes.
     fn new(seed: u64, time: Duration, bytes: usize) -> Self {
+        Self::with(seed, time, bytes, Default::default())
+    }
+
+    fn with(
+        seed: u64,
+        time: Duration,
+        bytes: usize,
+        (options, max_staleness): (EntryOptions, Option<Duration>),
+    ) -> Self {
         let mut sim = Sim::new(seed);
         let peers: Vec<_> = (0..PEERS).map(|peer| sim.start(&peer.to_string())).collect();
         sim.run_until("membership converges", TIMEOUT, Sim::agree);
@@ -34,15 +43,18 @@ impl Cluster {
         let loads = Arc::<Mutex<Vec<usize>>>::default();
         let cache = |peer: usize| {
             let (loads, runtime) = (Arc::clone(&loads), sim.mesh(peers[peer]).runtime().clone());
+            let options = options.clone();
             let load = move |_: Load<String>| {
                 loads.lock().unwrap().push(peer);
-                let runtime = runtime.clone();
+                let (runtime, options) = (runtime.clone(), options.clone());
                 async move {
                     runtime.sleep(time).await;
-                    Ok::<_, Infallible>("x".repeat(bytes))
+                    Ok::<_, Infallible>(Answer::with_options("x".repeat(bytes), options))
                 }
             };
-            let builder = sim.cache_builder(peers[peer], "users").loader(load);
+            let builder = sim.cache_builder(peers[peer], "users");
+            let builder = max_staleness.into_iter().fold(builder, CacheBuilder::max_staleness);
+            let builder = builder.loader(load);
             builder.hard_timeout(HARD_TIMEOUT).once_per_cluster(Raw).build().unwrap()
         };
         let caches = (0..PEERS).map(cache).collect();
@@ -140,4 +152,50 @@ fn once_per_cluster_fails_everywhere_when_the_single_load_times_out() {
     }
     assert!(cluster.sim.now() - start < HARD_TIMEOUT + SECOND / 2);
     assert_eq!(cluster.loads().len(), 1);
+}
+
+#[test]
+fn once_per_cluster_moves_on_when_the_loader_leaves() {
+    let time = Duration::from_millis(30);
+    let mut cluster = Cluster::new(1, time, 1);
+    let mut fetches = Vec::new();
+    for step in 0..300_u32 {
+        if step == 50 {
+            cluster.sim.leave(cluster.peers[1]);
+        }
+        let (cache, runtime) = (cluster.caches[0].clone(), &cluster.caches[0].loading.runtime);
+        fetches.push(runtime.spawn(timed_fetch(cache, step.to_string())));
+        cluster.sim.run_for(time / 15);
+    }
+    let longest = cluster.finish(fetches).into_iter().max().unwrap();
+    assert!(longest < 3 * time, "{longest:?}");
+}
+
+#[test]
+fn once_per_cluster_callers_wait_for_two_loads_of_a_busy_tag() {
+    // At six steps per load, an invalidation falls between the start of each load and the arrival
+    // of the next request.
+    let cases = [(6.3, 20), (6.0, 40)].map(|it| [(it, None), (it, Some(5 * SECOND))]);
+    for ((steps_per_load, loads_max), bound) in cases.into_iter().flatten() {
+        let time = Duration::from_millis(100);
+        let mut cluster = Cluster::with(1, time, 1, (EntryOptions::new().tag("team"), bound));
+        let mut fetches = Vec::new();
+        for step in 0..100 {
+            if step % 3 == 0 {
+                cluster.caches[0].invalidate_tag("team").try_now().unwrap();
+            }
+            fetches.extend(cluster.spawn_everywhere(|cache| timed_fetch(cache, "ann".into())));
+            cluster.sim.run_for(time.div_f64(steps_per_load));
+        }
+        let longest = cluster.finish(fetches).into_iter().max().unwrap();
+        let loads = cluster.loads().len();
+        let case = format!("{steps_per_load}, {bound:?}: {longest:?}, {loads} loads");
+        assert!(longest < time * 21 / 10 && loads <= loads_max, "{case}");
+    }
+}
+
+async fn timed_fetch(cache: LoadingCache<String>, key: String) -> Duration {
+    let start = cache.loading.runtime.now();
+    cache.fetch(key).await.unwrap();
+    cache.loading.runtime.since(start)
 }

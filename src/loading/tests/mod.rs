@@ -1,6 +1,7 @@
 //! Tests of loading caches: background loads, timeouts and stale fallbacks.
 
 mod cluster;
+mod costs;
 mod shared;
 
 use std::convert::Infallible;

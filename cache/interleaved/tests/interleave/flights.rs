@@ -14,7 +14,7 @@ use shuttle::thread;
 
 use crate::canary::{self, Canary};
 use crate::explore::{ANN, BOB, Key, Source, explore, get, store};
-use weft_cache_interleaved::flight::{self, Flights, LoadFailure, Loads};
+use weft_cache_interleaved::flight::{self, Caller, Flights, LoadFailure, Loads};
 use weft_cache_interleaved::sync::atomic::AtomicU64;
 use weft_cache_interleaved::sync::atomic::Ordering::SeqCst;
 use weft_cache_interleaved::sync::drop_left;
@@ -205,6 +205,32 @@ fn cancelled_or_idle_waiter_does_not_block_others() {
             if first.is_pending() {
                 assert!(idle_waiter.await.is_ok());
             }
+        });
+        world.check_final_state();
+    });
+}
+
+#[test]
+fn cancelled_borrowing_callers_hand_their_load_over() {
+    explore(|| {
+        let world = World::new(0);
+        let read_through = async || {
+            let caller = Caller::new(&world, ANN.hash, ANN.name, None);
+            let loaded = caller.load_borrowed(|| Arc::clone(&world).read(None)).await;
+            loaded.unwrap().unwrap().into_version()
+        };
+        thread::scope(|scope| {
+            for _ in 0..2 {
+                scope.spawn(|| {
+                    let mut cancelled = pin!(read_through());
+                    let _ = block_on(poll_fn(|cx| Poll::Ready(cancelled.as_mut().poll(cx))));
+                });
+            }
+            scope.spawn(|| world.source.check_fresh(|| Some(block_on(read_through()))));
+            scope.spawn(|| {
+                world.source.change(|_| world.store.remove(ANN.hash));
+                world.get_fresh();
+            });
         });
         world.check_final_state();
     });

@@ -1,0 +1,339 @@
+//! One cache miss whose caller brings a loader: which load it waits for, and for how long.
+//!
+//! A hung load looks like a slow one. Without a timeout, an overdue load is therefore *hedged*: the
+//! newest waiter starts another, all waiters poll both, and the first value answers them.
+
+use std::any::TypeId;
+use std::future::{Pending, poll_fn};
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use weft_proto::id::KeyHash;
+
+use super::deadlock::{Recursive, Wait};
+use super::handover::Candidate;
+use super::lead::Lead;
+use super::observer::Observer;
+use super::share::{Arrival, Share};
+use super::{Brought, Flight, LoadError, LoadFailure, Loads, Stall, Terms, alone, shard_of};
+
+/// The age at which a load without a timeout is hedged. Few queries behind a request take as long.
+pub const PATIENCE: Duration = Duration::from_secs(5);
+/// Each further hedge waits twice as long, up to this, to spare a source that is overloaded.
+const PATIENCE_MAX: Duration = Duration::from_secs(30);
+/// How long new callers keep an overdue load running. It doubles for the next one, so that a hung
+/// load releases its connection and yet a load of any duration can finish.
+const TENURE: Duration = Duration::from_secs(60);
+/// How long waiters leave the next load to the newest of them, whose task may not be polling.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(250);
+/// After this many abandoned loads, a waiter no longer relies on callers that came after it.
+const ABANDONED_MAX: u32 = 2;
+/// The overdue loads that one waiter keeps. The second began after its arrival, so can answer it.
+const OVERDUE_MAX: usize = 2;
+
+/// A value or a failure, or `None` if the load timed out.
+pub type Outcome<V, E> = Option<Result<V, LoadFailure<E>>>;
+
+/// A miss of one key, whose loader fails with `E`.
+pub struct Caller<'a, C: Loads, E> {
+    cache: &'a Arc<C>,
+    hash: KeyHash,
+    key: &'a [u8],
+    timeout: Option<Duration>,
+    arrival: Arrival,
+    /// The number of loads that were abandoned while it waited for them.
+    abandoned: u32,
+    overdue: Vec<Awaited<C::Value, E>>,
+    /// A load that was overdue before this caller could join it. Only its stored value is usable.
+    elder: Option<Awaited<C::Value, E>>,
+}
+
+/// A load that is registered for deadlock detection.
+struct Awaited<V: Send + Sync + 'static, E> {
+    share: Share<V, E>,
+    _wait: Option<Wait>,
+}
+
+/// The newest load that a caller has joined or started.
+struct Joined<V: Send + Sync + 'static, E> {
+    load: Awaited<V, E>,
+    overdue_at: Duration,
+    /// `None` for the caller that started the load.
+    candidate: Option<Candidate>,
+    is_restart: bool,
+}
+
+/// The end of a wait for the newest load.
+enum Event<V> {
+    Ended,
+    Overdue,
+    /// An older load has produced this value.
+    Answered(V),
+}
+
+/// The mutex is never locked. It only keeps the caller's future `Sync`.
+struct Timer(Mutex<Pin<Box<dyn Future<Output = ()> + Send>>>);
+
+type Leading<C, E> = (Joined<<C as Loads>::Value, E>, Lead<C>);
+
+impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
+    /// Records a miss. With a `timeout`, loads fail at that age instead of being hedged.
+    pub fn new(cache: &'a Arc<C>, hash: KeyHash, key: &'a [u8], timeout: Option<Duration>) -> Self {
+        let arrival = Arrival::now(cache.store());
+        Self { cache, hash, key, timeout, arrival, abandoned: 0, overdue: Vec::new(), elder: None }
+    }
+
+    /// Waits until a load with the error type `O` ends or is overdue, unless there is one to join.
+    pub async fn observe<O: 'static>(&self) {
+        let Self { cache, hash, key, .. } = *self;
+        if let Some(other) = Observer::find(cache, hash, key, |error| error == TypeId::of::<O>())
+            && !cache.flights().is_loading::<E>(cache.store(), hash, key)
+        {
+            let mut timer = self.timer(other.time_left(self.timeout.unwrap_or(PATIENCE)));
+            let mut ended = pin!(other.ended());
+            poll_fn(|task| ready_if(ended.as_mut().poll(task).is_ready() || timer.is_due(task)))
+                .await;
+        }
+    }
+
+    /// Joins a load, or starts one that continues for other waiters if this caller is cancelled.
+    pub async fn load<F, L, B>(mut self, loader: F) -> Outcome<C::Value, E>
+    where
+        F: FnOnce() -> L + Send + 'static,
+        L: Future<Output = Result<B, E>> + Send + 'static,
+        B: Into<Brought<C::Value, C::Options>>,
+    {
+        if !self.cache.store().is_here() {
+            return self.load_in_fork(loader).await;
+        }
+        match self.follow(false).await {
+            Break(outcome) => outcome,
+            Continue((joined, lead)) => {
+                lead.share(loader);
+                self.lead(joined, None::<Pending<()>>).await
+            }
+        }
+    }
+
+    /// Joins a load, or runs one that the newest waiter restarts if this caller is cancelled.
+    pub async fn load_borrowed<L, B>(mut self, loader: impl FnOnce() -> L) -> Outcome<C::Value, E>
+    where
+        L: Future<Output = Result<B, E>>,
+        B: Into<Brought<C::Value, C::Options>>,
+    {
+        if !self.cache.store().is_here() {
+            return self.load_in_fork(loader).await;
+        }
+        match self.follow(true).await {
+            Break(outcome) => outcome,
+            Continue((joined, lead)) => self.lead(joined, Some(lead.run(loader))).await,
+        }
+    }
+
+    async fn load_in_fork<L, B>(self, loader: impl FnOnce() -> L) -> Outcome<C::Value, E>
+    where
+        L: Future<Output = Result<B, E>>,
+        B: Into<Brought<C::Value, C::Options>>,
+    {
+        let loaded = alone((Arc::as_ptr(self.cache).addr(), self.hash), loader).await;
+        Some(loaded.map(|output| output.into().value))
+    }
+
+    /// Waits for the loads of other callers, until one answers or this caller must start its own.
+    async fn follow(&mut self, borrows: bool) -> ControlFlow<Outcome<C::Value, E>, Leading<C, E>> {
+        let mut turn = None;
+        loop {
+            let Ok((joined, lead)) = self.join(borrows) else {
+                return Break(Some(Err(LoadFailure::Recursive)));
+            };
+            turn.take().into_iter().for_each(Candidate::release_others);
+            if let Some(lead) = lead {
+                return Continue((joined, lead));
+            }
+            // Another load may have finished between the miss and the join.
+            if let Some(value) = self.cached() {
+                joined.load.share.leave();
+                return Break(Some(Ok(value)));
+            }
+            let mut timer = self.timer(self.time_left(&joined));
+            match poll_fn(|task| self.poll(&joined, Some(&mut timer), task)).await {
+                Event::Answered(value) => return Break(Some(Ok(value))),
+                Event::Overdue if self.timeout.is_some() => return Break(None),
+                Event::Overdue => {
+                    self.overdue.push(joined.load);
+                    self.overdue.truncate(OVERDUE_MAX);
+                    turn = joined.candidate;
+                }
+                Event::Ended => turn = self.conclude(joined)?,
+            }
+            if let Some(candidate) = &turn {
+                let mut timer = self.timer(HANDOVER_TIMEOUT);
+                poll_fn(|task| ready_if(candidate.has_turn(task) || timer.is_due(task))).await;
+            }
+        }
+    }
+
+    /// Waits for this caller's own load, and runs it if it is `borrowed`.
+    async fn lead(
+        mut self,
+        joined: Joined<C::Value, E>,
+        borrowed: Option<impl Future<Output = ()>>,
+    ) -> Outcome<C::Value, E> {
+        // Another load may have finished between the miss and the join.
+        if let Some(value) = self.cached() {
+            joined.load.share.leave();
+            return Some(Ok(value));
+        }
+        let mut timer = self.timeout.map(|_| self.timer(self.time_left(&joined)));
+        let mut borrowed = pin!(borrowed);
+        let event = poll_fn(|task| {
+            if borrowed.as_mut().as_pin_mut().is_some_and(|load| load.poll(task).is_ready()) {
+                return Poll::Ready(Event::Ended);
+            }
+            loop {
+                match self.poll(&joined, timer.as_mut(), task) {
+                    // The caller may go on using the connection that its loader has borrowed.
+                    Poll::Ready(Event::Answered(_)) if borrowed.is_some() => {}
+                    polled => return polled,
+                }
+            }
+        });
+        match event.await {
+            Event::Answered(value) => Some(Ok(value)),
+            Event::Overdue => None,
+            Event::Ended => {
+                self.conclude(joined).break_value().expect("invariant: a load answers its starter")
+            }
+        }
+    }
+
+    /// Takes the result of a load that has ended. Continues if the caller needs another load, with
+    /// its position in the handover if there is one.
+    fn conclude(
+        &mut self,
+        joined: Joined<C::Value, E>,
+    ) -> ControlFlow<Outcome<C::Value, E>, Option<Candidate>> {
+        let has_timed_out = self.timeout.is_some() && self.time_left(&joined).is_zero();
+        match joined.load.share.output(self.arrival) {
+            Ok(Some(usable)) => Break(Some(Ok(usable.value))),
+            Ok(None) => Continue(None),
+            Err(LoadError::Abandoned) if has_timed_out => Break(None),
+            Err(LoadError::Abandoned) => {
+                if joined.is_restart {
+                    self.cache.report(Stall::Abandoned);
+                }
+                self.abandoned = self.abandoned.saturating_add(1);
+                Continue(joined.candidate)
+            }
+            Err(error) => Break(Some(Err(error.typed()))),
+        }
+    }
+
+    /// Polls all of the caller's loads. The failure of an overdue one is ignored.
+    fn poll(
+        &mut self,
+        joined: &Joined<C::Value, E>,
+        timer: Option<&mut Timer>,
+        task: &mut Context<'_>,
+    ) -> Poll<Event<C::Value>> {
+        let has_ended = |load: &Awaited<C::Value, E>| load.share.load.poll(task).is_ready();
+        while let Some(index) = self.overdue.iter().position(has_ended) {
+            if let Ok(Some(usable)) = self.overdue.remove(index).share.output(self.arrival) {
+                return Poll::Ready(Event::Answered(usable.value));
+            }
+        }
+        if let Some(value) = self.elder.take_if(|it| has_ended(it)).and_then(|_| self.cached()) {
+            Poll::Ready(Event::Answered(value))
+        } else if has_ended(&joined.load) {
+            Poll::Ready(Event::Ended)
+        } else {
+            ready_if(timer.is_some_and(|timer| timer.is_due(task))).map(|()| Event::Overdue)
+        }
+    }
+
+    /// Joins the key's newest load, or enters a new one that the caller must lead.
+    #[expect(clippy::type_complexity, reason = "a pair with one caller")]
+    fn join(&mut self, borrows: bool) -> Result<(Joined<C::Value, E>, Option<Lead<C>>), Recursive> {
+        let Self { cache, hash, key, timeout, abandoned, .. } = *self;
+        let (store, flight_key) = (cache.store(), (key.into(), TypeId::of::<E>()));
+        let table = cache.flights().shard(shard_of(hash));
+        let current = table.loads.get(&flight_key).filter(|it| it.is_current(store, hash, key));
+        let overdue = current.filter(|flight| flight.is_overdue(store));
+        let is_reliable = |Flight { terms, .. }: &&Flight<C::Value>| {
+            !terms.is_borrowed || abandoned < ABANDONED_MAX || abandoned <= terms.abandoned
+        };
+        let (share, lead, candidate, elder, patience, is_restart);
+        if let Some(Flight { load, terms, .. }) = current.filter(is_reliable)
+            && overdue.is_none()
+            && let Some(joined) = load.upgrade()
+        {
+            (share, lead, patience, is_restart) =
+                (joined, None, terms.patience, terms.abandoned > 0);
+            candidate = Some(terms.handover.add(self.arrival.id));
+            elder = terms.elder.as_ref().and_then(|(elder, _)| elder.upgrade());
+            drop(table);
+        } else {
+            let mut terms = Terms::with_patience(timeout.unwrap_or(PATIENCE));
+            (terms.is_borrowed, terms.abandoned) = (borrows, abandoned);
+            let hedged = overdue.filter(|_| timeout.is_none());
+            elder = hedged.and_then(|flight| hedge(flight, store.uptime(), &mut terms));
+            (candidate, patience, is_restart) = (None, terms.patience, abandoned > 0);
+            let entered = Lead::enter(cache, table, (hash, flight_key), terms);
+            (lead, share) = (Some(entered.0), entered.1);
+        }
+        if timeout.is_none() && patience > PATIENCE {
+            cache.report(Stall::Overdue);
+        }
+        self.elder = elder.map(Awaited::new).transpose()?;
+        let overdue_at = share.start.at.saturating_add(patience);
+        Ok((Joined { load: Awaited::new(share)?, overdue_at, candidate, is_restart }, lead))
+    }
+
+    fn cached(&self) -> Option<C::Value> {
+        self.cache.store().peek(self.hash, self.key, |entry| entry.value().clone())
+    }
+
+    fn time_left(&self, joined: &Joined<C::Value, E>) -> Duration {
+        joined.overdue_at.saturating_sub(self.cache.store().uptime())
+    }
+
+    fn timer(&self, duration: Duration) -> Timer {
+        Timer(Mutex::new(self.cache.sleep(duration)))
+    }
+}
+
+/// Sets the `terms` of a load that hedges `overdue`, and returns the load to keep running with it.
+fn hedge<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static>(
+    overdue: &Flight<V>,
+    now: Duration,
+    terms: &mut Terms<V>,
+) -> Option<Share<V, E>> {
+    terms.patience = overdue.terms.patience.saturating_mul(2).min(PATIENCE_MAX);
+    let (kept, tenure) = match &overdue.terms.elder {
+        None => (None, TENURE),
+        Some((it, tenure)) if now.saturating_sub(it.start.at) < *tenure => (it.upgrade(), *tenure),
+        Some((_, tenure)) => (None, tenure.saturating_mul(2)),
+    };
+    let elder = kept.or_else(|| overdue.load.upgrade())?;
+    terms.elder = Some((elder.downgrade(), tenure));
+    Some(elder)
+}
+
+impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Awaited<V, E> {
+    fn new(share: Share<V, E>) -> Result<Self, Recursive> {
+        Ok(Self { _wait: share.wait()?, share })
+    }
+}
+
+impl Timer {
+    fn is_due(&mut self, task: &mut Context<'_>) -> bool {
+        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(task).is_ready()
+    }
+}
+
+const fn ready_if(is_ready: bool) -> Poll<()> {
+    if is_ready { Poll::Ready(()) } else { Poll::Pending }
+}
