@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::checker::Checker;
+use super::costs::Costs;
 use super::database::Database;
 use super::plan::Plan;
 use super::schema::Row;
@@ -28,6 +29,7 @@ pub(super) struct Context {
     pub(super) plan: Plan,
     pub(super) database: Mutex<Database>,
     pub(super) checker: Mutex<Checker>,
+    pub(super) costs: Mutex<Costs>,
     /// The latest one of each region.
     pub(super) cookies: Mutex<Vec<Option<Cookie>>>,
     /// Set when a wait for acknowledgements returns, so that the caches are checked at once.
@@ -43,6 +45,7 @@ impl Context {
             plan,
             database: Mutex::new(Database::new(plan, rng.fork())),
             checker: Mutex::new(Checker::new(plan)),
+            costs: Mutex::new(Costs::new(plan)),
             cookies: Mutex::new(vec![None; plan.regions]),
             rng: Mutex::new(rng),
             is_confirmed: AtomicBool::new(false),

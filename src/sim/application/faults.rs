@@ -37,12 +37,15 @@ pub(super) fn inject(fleet: &mut Fleet) {
     fleet.run_for(plan.lag + 300 * MS);
 }
 
-/// Isolates a server, sometimes for long enough that it is declared down.
+/// Cuts one link of a server or all, sometimes for long enough that it is declared down.
 fn partition(fleet: &mut Fleet) {
     let context = Arc::clone(&fleet.context);
     let isolated = [context.below(context.plan.peers)];
     // Includes the host that may join meanwhile.
-    let others: Vec<_> = (0..=fleet.sim.hosts()).filter(|host| !isolated.contains(host)).collect();
+    let mut others = Vec::from_iter((0..=fleet.sim.hosts()).filter(|it| !isolated.contains(it)));
+    if context.plan.cuts_links {
+        others = vec![context.pick(&others)];
+    }
     lock(&context.checker).connected_since = None;
     fleet.sim.split(&isolated, &others, true);
     if context.chance(0.2) {

@@ -40,8 +40,11 @@ impl Fleet {
             Self { sim, context: Arc::new(context), services: Vec::new(), gateways: Vec::new() };
         for id in 0..plan.peers {
             let is_released = id == 0 && plan.has_released_peer;
-            fleet
-                .launch(if is_released { Role::Released } else { Role::Server }, id % plan.regions);
+            fleet.launch(
+                if is_released { Role::Released } else { Role::Server },
+                id % plan.regions,
+                None,
+            );
         }
         if plan.peers == PEERS_MAX {
             // Until gossip no longer repeats the members to a joiner.
@@ -59,12 +62,18 @@ impl Fleet {
 
     /// Starts a service that writes as soon as it is ready.
     pub(super) fn join(&mut self, role: Role, region: usize) -> Arc<Service> {
-        let service = self.launch(role, region);
+        let service = self.launch(role, region, None);
         service.mesh.runtime().spawn(serve(Arc::clone(&service)));
         service
     }
 
-    fn launch(&mut self, role: Role, region: usize) -> Arc<Service> {
+    /// Starts a server at the address of one that has ended. It must be the last to start.
+    pub(super) fn replace(&mut self, ended: &Service) {
+        let service = self.launch(Role::Server, ended.region, Some(ended.id));
+        service.mesh.runtime().spawn(serve(Arc::clone(&service)));
+    }
+
+    fn launch(&mut self, role: Role, region: usize, host: Option<usize>) -> Arc<Service> {
         let plan = &self.context.plan;
         let mut builder = Mesh::builder(CLUSTER).min_members(2);
         if plan.regions > 1 {
@@ -73,6 +82,7 @@ impl Fleet {
         let seeds = [region, region + plan.regions].into_iter();
         let options = StartOptions {
             seeds: Some(seeds.filter(|&host| host < self.sim.hosts()).collect()),
+            host,
             log_age: plan.log_age,
             queue_records: plan.queue_records,
             // Only this policy keeps the bound during a partition.
@@ -128,6 +138,10 @@ impl Fleet {
         true
     }
 
+    pub(super) fn stop_requests(&self) {
+        self.live().for_each(|service| service.is_serving.store(false, Relaxed));
+    }
+
     /// Stops a service's requests, and waits until its writes have ended.
     pub(super) fn drain(&mut self, service: &Service) {
         service.is_serving.store(false, Relaxed);
@@ -154,8 +168,11 @@ impl Fleet {
         let rows = 0..rows_end(self.sim.now());
         let live: Vec<_> = self.live().cloned().collect();
         self.sim.mend();
-        live.iter().for_each(|service| service.is_serving.store(false, Relaxed));
+        self.stop_requests();
         live.iter().for_each(|service| self.drain(service));
+        self.await_that("reads end", |Self { context, sim, .. }| {
+            lock(&context.costs).have_reads_ended(context.now(), |id| sim.is_alive(PeerAt(id)))
+        });
         self.check_cached(rows.clone());
         let quiet_at = lock(&self.context.checker).quiet_at();
         self.run_for(quiet_at.saturating_sub(self.sim.now()));
@@ -196,7 +213,7 @@ impl Fleet {
         });
     }
 
-    fn live(&self) -> impl Iterator<Item = &Arc<Service>> {
+    pub(super) fn live(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.sim.live().map(|peer| &self.services[peer.0])
     }
 
@@ -213,7 +230,12 @@ impl Fleet {
     }
 
     pub(super) fn findings(&self) -> Vec<String> {
-        let findings = &lock(&self.context.checker).findings;
-        findings.iter().map(|(rule, text)| format!("{rule}: {text}")).collect()
+        let (checker, costs) = (lock(&self.context.checker), lock(&self.context.costs));
+        checker
+            .findings
+            .iter()
+            .chain(&costs.findings)
+            .map(|(rule, text)| format!("{rule}: {text}"))
+            .collect()
     }
 }

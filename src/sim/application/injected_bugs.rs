@@ -18,6 +18,8 @@ pub const BUGS: &[(&str, StalenessBug)] = &[
     ("forgets-doubts", StalenessBug::ForgetsDoubts),
     ("strips-attachments", StalenessBug::StripsAttachments),
     ("ignores-gaps", StalenessBug::IgnoresGaps),
+    ("joins-hung-loads", StalenessBug::JoinsHungLoads),
+    ("retries-forever", StalenessBug::RetriesForever),
 ];
 
 /// Returns settings that need the mechanism which `bug` breaks. Requests and faults stay random.
@@ -51,5 +53,10 @@ pub(super) fn plan_for(bug: StalenessBug, seed: u64) -> Plan {
         StalenessBug::ForgetsDoubts => Plan { cancellation: 0.3, commit_max: 800 * MS, ..plain },
         StalenessBug::StripsAttachments => Plan { tags: true, ..plain },
         StalenessBug::IgnoresGaps => Plan { kinds: &[Kind::User, Kind::Page], loss: 0.1, ..plain },
+        StalenessBug::JoinsHungLoads => Plan { trouble: 0.5, has_crowds: true, ..plain },
+        StalenessBug::RetriesForever => {
+            let caches = [CachePlan { has_loader: true, ..CachePlan::default() }; 2];
+            Plan { caches, leases: true, has_crowds: true, query_max: 600 * MS, ..plain }
+        }
     }
 }

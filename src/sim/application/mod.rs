@@ -5,10 +5,12 @@
 
 mod checker;
 mod context;
+mod costs;
 mod database;
 mod faults;
 mod fleet;
 mod injected_bugs;
+mod operations;
 mod plan;
 mod requests;
 mod schema;
@@ -47,7 +49,10 @@ fn check(plan: Plan, bug: Option<StalenessBug>) -> Vec<String> {
 
 fn run(plan: Plan) -> Fleet {
     let mut fleet = Fleet::start(plan);
-    faults::inject(&mut fleet);
+    match plan.operation {
+        Some(operation) => operations::perform(&mut fleet, operation),
+        None => faults::inject(&mut fleet),
+    }
     fleet.settle();
     fleet
 }

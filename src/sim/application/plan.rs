@@ -13,6 +13,9 @@ pub(super) const MS: Duration = Duration::from_millis(1);
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// The initial size of a large mesh.
 pub(super) const PEERS_MAX: usize = 16;
+/// Longer than the time after which a load without a timeout is presumed to hang.
+pub(super) const SLOW_QUERY: Duration = Duration::from_secs(6);
+pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(7);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Plan {
@@ -38,8 +41,14 @@ pub(super) struct Plan {
     pub(super) rebuilds: bool,
     /// The probability that a request is cancelled.
     pub(super) cancellation: f64,
+    /// Whether caches have a `load_timeout`.
+    pub(super) limits_loads: bool,
+    /// Whether crowds of readers miss one key while it or its tag is invalidated.
+    pub(super) has_crowds: bool,
 
     // The database.
+    /// The probability that a query is slow, fails or hangs. That happens once per row at most.
+    pub(super) trouble: f64,
     /// The age of the oldest state that a query can see: replica lag plus snapshot age.
     pub(super) lag: Duration,
     pub(super) query_max: Duration,
@@ -57,6 +66,22 @@ pub(super) struct Plan {
     pub(super) repeat_bytes: Option<usize>,
     /// Whether the first peer lacks `repeat_after`, and is the only one that jobs can reach.
     pub(super) has_released_peer: bool,
+    /// Whether partitions cut only one link.
+    pub(super) cuts_links: bool,
+    /// Replaces the random faults of the network and of processes.
+    pub(super) operation: Option<Operation>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    /// Two servers cannot reach each other, in one direction or both.
+    CutLink,
+    /// Processes join, write and leave.
+    Deployment,
+    /// A process is killed, and starts again at its address under a new name.
+    Restart,
+    /// A server is cut off while processes come and go, and logs evict their records.
+    Absence,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,6 +95,42 @@ pub(super) struct CachePlan {
 
 impl Plan {
     pub(super) fn new(seed: u64) -> Self {
+        use Operation::{Absence, CutLink, Deployment, Restart};
+        let mut rng = Draw::new(seed.rotate_left(32) ^ 1);
+        let plan = Self::without_costs(seed);
+        if plan.peers == PEERS_MAX {
+            return plan;
+        }
+        let plan = Self {
+            limits_loads: rng.chance(0.25),
+            has_crowds: rng.chance(0.3),
+            trouble: *rng.pick(&[0.0, 0.0, 0.2]),
+            cuts_links: rng.chance(0.25),
+            ..plan
+        };
+        let operation = *rng.pick(&[CutLink, Deployment, Restart, Absence]);
+        if rng.chance(0.2) { plan.with_operation(operation) } else { plan }
+    }
+
+    /// Removes the other faults, which would justify reloads.
+    pub(super) fn with_operation(self, operation: Operation) -> Self {
+        let is_absence = operation == Operation::Absence;
+        Self {
+            operation: Some(operation),
+            max_staleness: self.max_staleness.filter(|_| !is_absence),
+            // Selects `strict`, under which a crashed process stops the horizon.
+            partitions: self.partitions && operation != Operation::Restart,
+            commit_max: self.commit_max.min(200 * MS),
+            peers: 3 + (self.seed % 3) as usize,
+            regions: 1,
+            loss: 0.0,
+            log_age: is_absence.then_some(2 * SECOND),
+            ..self
+        }
+    }
+
+    /// Returns the settings that concern staleness.
+    pub(super) fn without_costs(seed: u64) -> Self {
         use Kind::{Page, Summary, User};
         let mut rng = Draw::new(!seed);
         let repeats = seed % 2 == 1;
@@ -116,6 +177,7 @@ impl Plan {
             queue_records: *rng.pick(&[32, 1_024, 1_024]),
             repeat_bytes: (repeats && rng.chance(0.2)).then(|| rng.below(1_024)),
             has_released_peer: repeats && rng.chance(0.25),
+            ..Self::default()
         }
     }
 

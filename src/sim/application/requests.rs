@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::checker::{Read, Receipt};
 use super::context::Cookie;
 use super::plan::{MS, SECOND};
-use super::schema::{CACHES, Row, team_name};
+use super::schema::{CACHES, Kind, Row, team_name};
 use super::service::{NAME_PREFIX, Role, Service};
 use super::writes::{Transaction, Way};
 use crate::sim::links::nanos;
@@ -22,6 +22,8 @@ const ROW_INTERVAL: Duration = Duration::from_millis(300);
 const HOT_ROWS: usize = 2;
 /// The number of rows whose records are likely to be in flight.
 pub(super) const RECENT_ROWS: Row = 3;
+/// The first row that crowds read. Their invalidations would repair the rows that are written.
+const CROWD_ROWS: Row = 1_000_000;
 
 /// Returns the first row that is not yet in use at `time`.
 pub(super) fn rows_end(time: Duration) -> Row {
@@ -99,7 +101,27 @@ async fn read(service: &Arc<Service>) -> Option<()> {
         3..6 if plan.leases => {
             service.mesh.lease(CACHES[0], team_name(row)).grant(600 * SECOND).await.ok()?;
         }
+        6 if plan.has_crowds => crowd(service, CROWD_ROWS + 2 * row).await?,
         _ => _ = service.read(kind, row).await,
+    }
+    Some(())
+}
+
+/// Starts readers of one row in quick succession, and invalidates it after each few.
+async fn crowd(service: &Arc<Service>, row: Row) -> Option<()> {
+    let (plan, cache) = (&service.context.plan, service.cache(Kind::User));
+    for _ in 0..6 {
+        for reader in [(); 3].map(|()| Arc::clone(service)) {
+            service.mesh.runtime().spawn(async move {
+                cancellable(&reader, async { reader.read(Kind::User, row).await.map(drop) }).await
+            });
+        }
+        service.sleep(plan.query_max / 4).await;
+        if plan.tags {
+            cache.invalidate_tag(team_name(row)).await.ok()?;
+        } else {
+            cache.invalidate(Kind::User.key(row)).await.ok()?;
+        }
     }
     Some(())
 }

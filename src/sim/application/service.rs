@@ -9,7 +9,8 @@ use futures_util::future::BoxFuture;
 
 use super::checker::{Caller, Read};
 use super::context::Context;
-use super::plan::{MS, SECOND};
+use super::costs::{Call, OnDrop, Query};
+use super::plan::{LOAD_TIMEOUT, MS, SECOND};
 use super::schema::{CACHES, Kind, Row, Value, team};
 use crate::cache::{Answer, Cache, Load, Loaded};
 use crate::loading::LoadingCache;
@@ -102,6 +103,9 @@ impl Service {
         if settings.refreshes {
             builder = builder.time_to_live(100 * SECOND);
         }
+        if plan.limits_loads {
+            builder = builder.load_timeout(LOAD_TIMEOUT);
+        }
         if !settings.has_loader {
             return (builder.build().expect("valid settings"), None);
         }
@@ -110,13 +114,16 @@ impl Service {
             let service = service.upgrade().expect("a service outlives its tasks");
             // A refresh relies on the attachments of the entry that it replaces.
             let attaches = !settings.refreshes || load.stale().is_none();
-            service.answer(load, attaches)
+            service.answer(load, attaches, None)
         });
         if settings.refreshes {
             builder = builder.refresh_ahead(0.002);
         }
         if settings.shares_loads {
             builder = builder.once_per_cluster(ValueCodec);
+        }
+        if plan.trouble > 0.0 {
+            builder = builder.hard_timeout(LOAD_TIMEOUT);
         }
         let loading = builder.build().expect("valid settings");
         (Cache::clone(&loading), Some(loading))
@@ -128,22 +135,35 @@ impl Service {
         let options = self.context.plan.attachments(kind, row..row + 1);
         let (this, began) = (Arc::clone(self), self.context.now());
         let fresh = |loaded: Loaded<Value>| loaded.stale.is_none().then_some(loaded.value);
+        if kind == Kind::User {
+            lock(&self.context.costs).begin_read(Call { service: self.id, row, began });
+        }
+        let timed = OnDrop(|| lock(&self.context.costs).end_read(began, self.context.now()));
+        let owner = Some(began);
         let value = match (self.context.below(8), loading, options) {
             (0..4, Some(loading), _) => fresh(loading.fetch_marked(key).await.ok()?)?,
-            (0 | 4, _, None) => cache.get_or_load(key, move || this.make(kind, row)).await.ok()?,
-            (1 | 5, _, None) => {
-                fresh(cache.get_or_load_stale(key, move || this.make(kind, row)).await.ok()?)?
+            (4, _, None) => cache.read_through(key, || this.make(kind, row, owner)).await.ok()?,
+            (0 | 7, _, None) => {
+                cache.get_or_load(key, move || this.make(kind, row, owner)).await.ok()?
             }
+            (1 | 5, _, None) => fresh(
+                cache.get_or_load_stale(key, move || this.make(kind, row, owner)).await.ok()?,
+            )?,
             (2 | 6, _, options) => match cache.get(&key) {
                 Some(value) => value,
                 None => {
+                    // A reservation shares no load.
+                    drop(timed);
                     let reservation = cache.reserve(key);
-                    let value = this.make(kind, row).await.ok()?;
+                    let value = this.make(kind, row, owner).await.ok()?;
                     reservation.fill_with_options(value, &options.unwrap_or_default());
                     value
                 }
             },
-            _ => cache.get_or_load_with(key, move |load| this.answer(load, true)).await.ok()?,
+            _ => cache
+                .get_or_load_with(key, move |load| this.answer(load, true, owner))
+                .await
+                .ok()?,
         };
         lock(&self.context.checker).check(&Read { reader: self.id, kind, row, began, value });
         Some(value)
@@ -171,30 +191,44 @@ impl Service {
         self: Arc<Self>,
         load: Load<Value>,
         attaches: bool,
+        owner: Option<Duration>,
     ) -> io::Result<Answer<Value>> {
         let (kind, row) = Kind::parse(&load.text()).expect("a key of the application");
         let options = self.context.plan.attachments(kind, row..row + 1).filter(|_| attaches);
         let revalidates = self.context.chance(0.3);
-        let value = self.make(kind, row).await?;
+        let value = self.make(kind, row, owner).await?;
         let is_unchanged = revalidates && load.stale() == Some(&value);
         let renewed = load.unchanged().filter(|_| is_unchanged);
         Ok(renewed.unwrap_or_else(|| Answer::with_options(value, options.unwrap_or_default())))
     }
 
-    /// Makes a value from the database, or from the next entry inwards.
-    fn make(self: Arc<Self>, kind: Kind, row: Row) -> BoxFuture<'static, io::Result<Value>> {
+    /// Makes a value from the database, or from the next entry inwards. See [`Query::owner`].
+    fn make(
+        self: Arc<Self>,
+        kind: Kind,
+        row: Row,
+        owner: Option<Duration>,
+    ) -> BoxFuture<'static, io::Result<Value>> {
         Box::pin(async move {
-            let (context, plan) = (&self.context, &self.context.plan);
-            let (value, time) = match plan.kinds[..plan.depth(kind)].last() {
-                None => lock(&context.database).query(row, context.now()),
-                Some(&inner) => {
-                    let value = self.read(inner, row).await.ok_or(io::ErrorKind::NotFound)?;
-                    (value, context.pick(&[0, 0, 1, 30]) * MS)
-                }
+            let plan = &self.context.plan;
+            let Some(&inner) = plan.kinds[..plan.depth(kind)].last() else {
+                return self.query(row, owner).await;
             };
-            self.sleep(time).await;
+            let value = self.read(inner, row).await.ok_or(io::ErrorKind::NotFound)?;
+            self.sleep(self.context.pick(&[0, 0, 1, 30]) * MS).await;
             Ok(value)
         })
+    }
+
+    async fn query(&self, row: Row, owner: Option<Duration>) -> io::Result<Value> {
+        let context = &self.context;
+        let call = Call { service: self.id, row, began: context.now() };
+        let (value, takes) = lock(&context.database).query(row, call.began);
+        let index = lock(&context.costs).queries.len();
+        lock(&context.costs).queries.push(Query { call, owner, takes, dropped: None });
+        let _logged = OnDrop(|| lock(&context.costs).queries[index].dropped = Some(context.now()));
+        self.sleep(takes.unwrap_or(Duration::MAX)).await;
+        Ok(value.ok_or(io::ErrorKind::ConnectionReset)?)
     }
 }
 

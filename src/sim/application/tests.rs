@@ -2,7 +2,7 @@
 
 use weft_test_support::seeds::long_sweep;
 
-use super::plan::PEERS_MAX;
+use super::plan::{Operation, PEERS_MAX};
 use super::schema::Kind;
 use super::*;
 
@@ -36,7 +36,9 @@ fn joiners_of_a_large_mesh_leave_nothing_stale() {
 
 #[test]
 fn refresh_keeps_the_attachments_of_the_entry_that_its_loader_saw() {
-    assert_pass([202, 432].into_iter());
+    for seed in [202, 432] {
+        assert_eq!(check(Plan::without_costs(seed), None), [""; 0]);
+    }
 }
 
 #[test]
@@ -50,7 +52,17 @@ fn derived_entry_is_not_taken_from_a_released_peer() {
 
 #[test]
 fn announcement_that_its_only_acknowledger_has_evicted_becomes_a_flush() {
-    assert_pass([10_317].into_iter());
+    assert_eq!(check(Plan::without_costs(10_317), None), [""; 0]);
+}
+
+#[test]
+fn everyday_operations_reload_only_what_may_be_stale() {
+    use Operation::{Absence, CutLink, Deployment, Restart};
+    let findings = long_sweep(0..4, 0..16).flat_map(|seed| {
+        let operation = [CutLink, Deployment, Restart, Absence][(seed % 4) as usize];
+        check(Plan::without_costs(seed / 4 + 2).with_operation(operation), None)
+    });
+    assert_eq!(Vec::from_iter(findings), [""; 0]);
 }
 
 #[test]
