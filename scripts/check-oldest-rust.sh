@@ -22,7 +22,7 @@ check() {
 
 step "Rust 1.88: the library, the Python package and the smallest agent" \
   check 1.88 --package=weft-{agent,mesh,python} --no-default-features \
-  --features weft-agent/cli --features=weft-mesh/{json,opentelemetry,postcard,sim}
+  --features weft-agent/cli --features=weft-mesh/{json,opentelemetry,postcard,sim,uuid}
 step "Rust 1.89: brokers" check 1.89 -p weft-agent --no-default-features --features cli,brokers
 step "Rust 1.90: the default agent" check 1.90 -p weft-agent
 step "Rust 1.94: stores and tests" check 1.94 --workspace --tests

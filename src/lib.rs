@@ -14,7 +14,7 @@
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! // A standalone mesh has no network. To join other processes, use
-//! // `Mesh::builder("shop").seed("127.0.0.1:7947")` instead.
+//! // `Mesh::builder("shop").env()` instead.
 //! let mesh = Mesh::standalone("shop").start().await?;
 //! mesh.ready().await;
 //! let users = mesh.cache_builder::<String>("users").time_to_live(Duration::from_secs(600)).build()?;
@@ -75,6 +75,7 @@
 //! - `strong`: linearizable values, transactions, locks and elections. Needs Rust 1.90.
 //! - `opentelemetry`: spans for loads and writes, continued on each peer that applies a record.
 //! - `serde`: implements `Serialize` for status and statistics types.
+//! - `uuid`: lets [`key`] take a `Uuid`.
 //! - `sim`: a deterministic simulator of whole meshes, for testing applications.
 //! - `linearizability`: a checker for histories of strong operations, for tests.
 //! - `planted`: injected bugs and invariant checkers, for testing Weft itself.
@@ -134,7 +135,7 @@ pub mod watch;
 #[doc(inline)]
 pub use crate::cache::{
     Answer, Cache, CacheBuilder, CacheError, CacheStats, EntryOptions, FlattenErr, Load, LoadError,
-    Write, WriteError,
+    Write, WriteError, key,
 };
 #[doc(inline)]
 pub use crate::codec::{Codec, Raw};

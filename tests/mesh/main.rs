@@ -6,6 +6,7 @@ mod acks;
 mod api;
 mod delivery;
 mod invalidation_options;
+mod keys;
 mod mistakes;
 mod regions;
 mod replicated;
