@@ -118,6 +118,8 @@ mod rpc;
 mod run;
 pub mod runtime;
 mod seeds;
+#[doc(hidden)]
+pub mod setting;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod snapshot;

@@ -1,9 +1,8 @@
 //! Starting, configuring and stopping a peer.
 //!
 //! ```no_run
-//! # async fn example(key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {
-//! let builder = weft::Mesh::builder("shop").bind("10.0.0.2:7946".parse()?);
-//! let mesh = builder.key(key).seed("10.0.0.1:7946").start().await?;
+//! # async fn example() -> Result<(), weft::StartError> {
+//! let mesh = weft::Mesh::builder("shop").env().start().await?;
 //! mesh.ready().await;
 //! // ... open caches, and serve requests ...
 //! mesh.leave().await;
@@ -11,7 +10,8 @@
 //! ```
 //!
 //! Start one [`Mesh`] per process. Peers on different hosts need the same cluster name and [`Key`],
-//! and the address of any other peer. Tests can use [`Mesh::standalone`], which has no network.
+//! and the address of any other peer, which [`MeshBuilder::env`] takes from `WEFT_KEY_FILE` and
+//! `WEFT_SEED`. Tests can use [`Mesh::standalone`], which has no network.
 
 mod builder;
 mod health;

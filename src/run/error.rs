@@ -23,6 +23,15 @@ pub enum StartError {
     /// The cluster, peer, region or zone name is invalid.
     #[error(transparent)]
     Name(#[from] InvalidName),
+    /// An [environment variable](crate::MeshBuilder::env) is invalid or missing, or the
+    /// [key file](crate::MeshBuilder::key_file) cannot be used.
+    #[error("{name}: {problem}")]
+    Setting {
+        /// The variable, such as `WEFT_SEED`, or `key_file`.
+        name: &'static str,
+        /// The cause and the remedy, without any secret.
+        problem: String,
+    },
     /// A seed is malformed.
     #[error(transparent)]
     Seed(#[from] InvalidSeed),

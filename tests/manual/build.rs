@@ -68,7 +68,9 @@ fn expression(code: &str) -> String {
             _ => format!("\"{part}\""),
         }
     });
-    let code: String = parts.collect();
+    // Concurrent tests must not meet on the default ports.
+    let code =
+        parts.collect::<String>().replace(".env()", ".env().bind(([127, 0, 0, 1], 0).into())");
     let name = function(code.rsplit_once("async fn "));
     let code = code.replace(&format!("async fn {name}("), &format!("pub(super) async fn {name}("));
     format!("{{ mod example {{\n{code}\n}} example::{name} }}")

@@ -61,6 +61,7 @@ fn library_layers() -> Vec<Layer> {
     ];
     order.extend(CORE.iter().map(|name| layer(name).except(DRIVER)));
     order.extend([
+        layer("setting").only(&["text", "file", "view", "seeds", "types"]),
         layer("peer").only(&core_and(&["log", "trace"])),
         layer("station").only(&core_and(&[
             "reserved", "log", "text", "view", "watch", "seeds", "runtime", "peer",

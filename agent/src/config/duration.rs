@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use weft::setting::value::WAIT_MAX;
 use weft::text::duration;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Longer than any intended wait, and short enough to add to an `Instant`.
-const WAIT_MAX: Duration = DAY.saturating_mul(365);
 /// Records carry a time to live as 32 bits of milliseconds.
 const TTL_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 /// The longest lease that the library grants.

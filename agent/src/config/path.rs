@@ -6,10 +6,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::schema::SettingSource;
+pub(super) use weft::setting::path::expand_home;
+use weft::setting::path::{check_length, in_home};
 
-/// `HOPS_MAX` on Linux. It also bounds the messages that contain a path.
-const PATH_BYTES_MAX: usize = 4096;
+use super::schema::SettingSource;
 
 /// The kind of object that a path setting names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,18 +18,6 @@ pub(super) enum PathKind {
     SnapshotDirectory,
     /// A path whose setting was never resolved against the working directory.
     Plain,
-}
-
-/// Expands a leading `~` in the path of a file to read, unless only the literal path exists.
-///
-/// Shells do not expand it in `--flag=~/file` or in quoted values.
-pub(super) fn expand_home(path: &Path) -> Result<PathBuf, String> {
-    check_length(path)?;
-    match in_home(path) {
-        Some(Ok(expanded)) if expanded.exists() || !path.exists() => Ok(expanded),
-        Some(Err(problem)) if !path.exists() => Err(problem),
-        _ => Ok(path.to_owned()),
-    }
 }
 
 /// Returns the path that a setting refers to, and a warning if it may not be the intended one.
@@ -78,26 +66,6 @@ pub(super) fn resolve(
         )
     });
     Ok((intended, warning))
-}
-
-fn check_length(path: &Path) -> Result<(), String> {
-    if path.as_os_str().len() > PATH_BYTES_MAX {
-        return Err(format!("the path exceeds the limit of {PATH_BYTES_MAX} bytes"));
-    }
-    Ok(())
-}
-
-/// Returns `None` if the path does not start with `~`.
-fn in_home(path: &Path) -> Option<Result<PathBuf, String>> {
-    if !path.to_string_lossy().starts_with('~') {
-        return None;
-    }
-    let Ok(rest) = path.strip_prefix("~") else {
-        return Some(Err("cannot expand ~USER: use ~/ or an absolute path".to_owned()));
-    };
-    let home = std::env::home_dir().filter(|home| home.is_absolute());
-    let unknown = || "cannot expand ~ without a home directory: use an absolute path".to_owned();
-    Some(home.map(|home| home.join(rest)).ok_or_else(unknown))
 }
 
 /// The result is absolute if it differs from `given`, so that `config print` can be saved anywhere.

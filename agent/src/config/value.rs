@@ -4,9 +4,13 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use weft::Scope;
+pub(super) use weft::setting::value::{
+    address, bind, cluster, failure_detector, horizon, label, member_count, peer_name,
+    probe_interval, reachable, switch, without_scheme,
+};
 use weft::text::{excerpt, list, trim};
-use weft::{FailureDetector, HorizonPolicy, Scope};
-use weft_proto::id::{ClusterName, Label, Namespace, PeerName};
+use weft_proto::id::{Namespace, PeerName};
 
 pub(super) const HTTP_PORT: u16 = 7980;
 const MIB: u64 = 1 << 20;
@@ -45,58 +49,6 @@ impl fmt::Display for HttpListen {
     }
 }
 
-/// Parses an address in any form of [`weft::text::address::parse`].
-pub(super) fn address(text: &str, default_port: Option<u16>) -> Result<SocketAddr, String> {
-    weft::text::address::parse(text, default_port).ok_or_else(|| {
-        let text = excerpt(text);
-        format!("{text} is not an address: use IP:PORT, such as 127.0.0.1:7946 or [::1]:7946")
-    })
-}
-
-/// Removes `SCHEME://` and a trailing slash from an address that is written as a URL.
-pub(super) fn without_scheme<'a>(text: &'a str, scheme: &str) -> &'a str {
-    match trim(text).split_once("://") {
-        Some((given, rest)) if given.eq_ignore_ascii_case(scheme) => rest.trim_end_matches('/'),
-        _ => trim(text),
-    }
-}
-
-pub(super) fn bind(text: &str) -> Result<SocketAddr, String> {
-    address(without_scheme(text, "udp"), Some(weft::DEFAULT_PORT))
-}
-
-/// Parses an address that other peers can send to. An IP address alone has the port `bound`.
-pub(super) fn reachable(text: &str, bound: u16) -> Result<SocketAddr, String> {
-    if let Ok(port) = trim(text).parse::<u16>() {
-        return Err(format!("{port} names no host: use this host's own IP, as in IP:{port}"));
-    }
-    let addr = address(without_scheme(text, "udp"), Some(bound))?;
-    if addr.ip().is_unspecified() || addr.ip().is_multicast() || addr.port() == 0 {
-        return Err(format!("other peers cannot send to {addr}: use this host's own IP and port"));
-    }
-    Ok(addr)
-}
-
-/// Parses a multicast group and port.
-fn group(text: &str) -> Result<SocketAddr, String> {
-    let addr = address(text, None)?;
-    if !addr.ip().is_multicast() || addr.port() == 0 {
-        return Err(format!(
-            "{addr} is not a multicast group and port: for IPv4, use a group in 239.0.0.0/8"
-        ));
-    }
-    Ok(addr)
-}
-
-/// Parses a boolean in a flag or an environment variable.
-pub(super) fn switch(text: &str) -> Result<bool, String> {
-    match text.to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "1" => Ok(true),
-        "false" | "no" | "off" | "0" => Ok(false),
-        _ => Err(format!("{} is not a boolean: use true or false", excerpt(text))),
-    }
-}
-
 /// Parses a size in bytes. `Mi` and `MiB` are powers of 1,024; `M` and `MB` are powers of 1,000.
 ///
 /// A plain number is bytes. One such as `512`, which may mean megabytes, is out of range.
@@ -128,11 +80,6 @@ pub(super) fn format_size(bytes: u64) -> String {
     }
 }
 
-pub(super) fn member_count(text: &str) -> Result<usize, String> {
-    let count = text.parse().ok().filter(|&count| count > 0);
-    count.ok_or_else(|| "expected a number of members, at least 1 (this peer)".to_owned())
-}
-
 pub(super) fn compare_interval(text: &str) -> Result<Duration, String> {
     let interval = super::duration::parse(text)?;
     if interval < Duration::from_millis(100) {
@@ -146,23 +93,8 @@ pub(super) fn count(text: &str, min: usize) -> Result<usize, String> {
     count.ok_or_else(|| format!("{} is not a whole number of at least {min}", excerpt(text)))
 }
 
-pub(super) fn cluster(text: &str) -> Result<ClusterName, String> {
-    ClusterName::new(text).map_err(|error| error.to_string())
-}
-
-pub(super) fn peer_name(text: &str) -> Result<PeerName, String> {
-    PeerName::new(text).map_err(|error| error.to_string())
-}
-
-pub(super) fn label(text: &str) -> Result<Label, String> {
-    Label::new(text).map_err(|error| error.to_string())
-}
-
 pub(super) fn multicast(text: &str) -> Result<MulticastConfig, String> {
-    if text.eq_ignore_ascii_case("off") {
-        return Ok(MulticastConfig::Off);
-    }
-    group(text).map(MulticastConfig::Group)
+    Ok(weft::setting::value::multicast(text)?.map_or(MulticastConfig::Off, MulticastConfig::Group))
 }
 
 pub(super) fn interface(text: &str) -> Result<String, String> {
@@ -170,31 +102,6 @@ pub(super) fn interface(text: &str) -> Result<String, String> {
         return Err("a multicast interface must be a name or an IP address".to_owned());
     }
     Ok(text.to_owned())
-}
-
-pub(super) fn horizon(text: &str) -> Result<HorizonPolicy, String> {
-    let known = [HorizonPolicy::Available, HorizonPolicy::Strict];
-    let found = known.into_iter().find(|policy| policy.word().eq_ignore_ascii_case(text));
-    found.ok_or_else(|| {
-        format!("{} is not a horizon policy: use available or strict", excerpt(text))
-    })
-}
-
-pub(super) fn failure_detector(text: &str) -> Result<FailureDetector, String> {
-    let known = [FailureDetector::Local, FailureDetector::Lan, FailureDetector::Wan];
-    let found = known.into_iter().find(|known| known.to_string().eq_ignore_ascii_case(trim(text)));
-    found.ok_or_else(|| {
-        format!("{} is not a failure-detector profile: use local, lan or wan", excerpt(text))
-    })
-}
-
-pub(super) fn probe_interval(text: &str) -> Result<Duration, String> {
-    let interval = super::duration::parse(text)?;
-    if !FailureDetector::PROBE_INTERVALS.contains(&interval) {
-        let (min, max) = FailureDetector::PROBE_INTERVALS.into_inner();
-        return Err(format!("{} is not a probe interval: use {min:?} to {max:?}", excerpt(text)));
-    }
-    Ok(interval)
 }
 
 /// Parses a number from 0 to 1, or a percentage.

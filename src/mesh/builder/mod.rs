@@ -1,5 +1,10 @@
 //! [`MeshBuilder`]: configuration, validation and startup of a peer.
 
+mod environment;
+mod placement;
+#[cfg(test)]
+mod tests;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,6 +32,7 @@ use crate::replicated::ReplicaTable;
 use crate::run::{self, Multicast, Settings, StartError, random_bytes};
 use crate::runtime::Runtime;
 use crate::seeds::InvalidSeed;
+use crate::setting::variables::InvalidSetting;
 use crate::station::Capacities;
 use crate::types::{FailureDetector, MeshTiers, Scope, Scopes, Tier};
 use crate::view::{HealthRules, HorizonPolicy};
@@ -52,14 +58,9 @@ pub const SOCKET_BUFFER_DEFAULT: usize = 4 * 1024 * 1024;
 /// # Examples
 ///
 /// ```no_run
-/// # async fn example(key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {
-/// let mesh = weft::Mesh::builder("shop")
-///     .name("web-1")
-///     .bind("0.0.0.0:7946".parse()?)
-///     .seeds(["10.0.0.1:7946", "10.0.0.2:7946"])
-///     .key(key)
-///     .start()
-///     .await?;
+/// # async fn example() -> Result<(), weft::StartError> {
+/// // On several hosts: WEFT_SEED=web-1,web-2 WEFT_KEY_FILE=weft.key
+/// let mesh = weft::Mesh::builder("shop").env().start().await?;
 /// mesh.ready().await;
 /// # Ok(()) }
 /// ```
@@ -69,6 +70,13 @@ pub struct MeshBuilder {
     standalone: bool,
     name: Option<String>,
     bind: SocketAddr,
+    /// Whether `bind` was set, even if to its default.
+    has_bind: bool,
+    uses_environment: bool,
+    /// Whether `WEFT_BROKER` is set.
+    expects_broker: bool,
+    invalid_variable: Option<InvalidSetting>,
+    invalid_key_file: Option<InvalidSetting>,
     advertise: Option<SocketAddr>,
     seeds: Vec<String>,
     min_members: usize,
@@ -112,6 +120,13 @@ fn default_name() -> Result<String, StartError> {
     Ok(format!("{host}-{:08x}", u32::from_le_bytes(random_bytes()?)))
 }
 
+const fn node_policy(policy: HorizonPolicy) -> Policy {
+    match policy {
+        HorizonPolicy::Available => Policy::Available,
+        HorizonPolicy::Strict => Policy::Strict,
+    }
+}
+
 impl MeshBuilder {
     pub(super) fn new(cluster: String, standalone: bool) -> Self {
         Self {
@@ -119,6 +134,11 @@ impl MeshBuilder {
             standalone,
             name: None,
             bind: SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT)),
+            has_bind: false,
+            uses_environment: false,
+            expects_broker: false,
+            invalid_variable: None,
+            invalid_key_file: None,
             advertise: None,
             seeds: Vec::new(),
             min_members: 1,
@@ -164,13 +184,13 @@ impl MeshBuilder {
         self
     }
 
-    /// Sets the UDP address to bind. Defaults to `127.0.0.1:7946`.
+    /// Sets the UDP address to bind. Defaults to `127.0.0.1:7946`, except with [`env`](Self::env).
     ///
     /// Port 0 selects a free port. A non-loopback address requires a [`key`](Self::key) or
     /// [`insecure`](Self::insecure).
     #[must_use]
     pub const fn bind(mut self, addr: SocketAddr) -> Self {
-        self.bind = addr;
+        (self.bind, self.has_bind) = (addr, true);
         self
     }
 
@@ -386,10 +406,7 @@ impl MeshBuilder {
     /// reachable peers.
     #[must_use]
     pub const fn horizon_policy(mut self, policy: HorizonPolicy) -> Self {
-        self.horizon.policy = match policy {
-            HorizonPolicy::Available => Policy::Available,
-            HorizonPolicy::Strict => Policy::Strict,
-        };
+        self.horizon.policy = node_policy(policy);
         self
     }
 
@@ -630,6 +647,15 @@ impl MeshBuilder {
     /// that are unreachable or do not resolve are not an error: they are retried indefinitely and
     /// reported as warnings in [`Mesh::status`].
     pub async fn start(self) -> Result<Mesh, StartError> {
+        self.check_environment()?;
+        if self.uses_environment {
+            // Boxed, because it holds several copies of the builder.
+            return Box::pin(self.start_placed()).await.map_err(environment::name_variable);
+        }
+        self.start_as_set().await
+    }
+
+    async fn start_as_set(self) -> Result<Mesh, StartError> {
         let cluster = ClusterName::new(&self.cluster)?;
         run::register_fork_handlers();
         self.health_rules.validate()?;
@@ -694,6 +720,7 @@ impl MeshBuilder {
         assert!(self.broker.is_none(), "a broker cannot be simulated; use seeds");
         assert!(self.resume.is_empty(), "`resume` cannot be simulated; remove it");
         let plan = || {
+            self.check_environment()?;
             self.health_rules.validate()?;
             let (cluster, profile) = (ClusterName::new(&self.cluster)?, self.profile()?);
             self.plan(cluster, profile, registry)
@@ -845,30 +872,5 @@ impl MeshBuilder {
             portable: self.portable,
             metadata,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use weft_proto::member::MemberConfig;
-
-    use super::*;
-
-    #[test]
-    fn failure_detector_and_probe_interval_reach_the_node() {
-        let member = |builder: MeshBuilder| {
-            let (cluster, profile) =
-                (ClusterName::new("shop").unwrap(), builder.profile().unwrap());
-            builder
-                .settings(cluster, &profile, &Registry::new(Horizon::alone()))
-                .unwrap()
-                .node
-                .member
-        };
-        assert_eq!(member(Mesh::builder("shop")), MemberConfig::lan());
-        let second = Duration::from_secs(1);
-        let wan =
-            Mesh::builder("shop").probe_interval(second).failure_detector(FailureDetector::Wan);
-        assert_eq!(member(wan), MemberConfig::wan().with_probe_period(second));
     }
 }
