@@ -18,13 +18,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let copy: u8 = std::env::args().nth(1).ok_or("pass a copy number: 1, 2 or 3")?.parse()?;
     fs::create_dir_all("data").await?;
 
-    // Join the other copies.
-    let mesh = Mesh::builder("tutorial")
-        .name(format!("web-{copy}"))
-        .bind(format!("127.0.0.1:795{copy}").parse()?)
-        .seeds(["127.0.0.1:7951", "127.0.0.1:7952", "127.0.0.1:7953"])
-        .start()
-        .await?;
+    // Join the other copies. `WEFT_*` variables configure the mesh, and one host needs none.
+    let mesh = Mesh::builder("tutorial").name(format!("web-{copy}")).env().start().await?;
     mesh.ready().await;
     let users = mesh.cache_builder("users").time_to_live(Duration::from_secs(600)).build()?;
 
@@ -47,7 +42,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn read(State(users): State<Cache<String>>, Path(id): Path<u32>) -> Response {
-    let key = id.to_string();
+    let key = weft::key(id);
     // `get_or_load` checks the cache too. This lookup only labels the response.
     if let Some(name) = users.get(&key) {
         return Ok(format!("{name} (from the cache)\n"));
@@ -59,7 +54,7 @@ async fn read(State(users): State<Cache<String>>, Path(id): Path<u32>) -> Respon
 
 async fn write(State(users): State<Cache<String>>, Path(id): Path<u32>, name: String) -> Response {
     // Begin before changing the database: if the handler fails, the key is still invalidated.
-    let write = users.begin_write(id.to_string()).await.map_err(failed)?;
+    let write = users.begin_write(weft::key(id)).await.map_err(failed)?;
     fs::write(format!("data/{id}"), &name).await.map_err(failed)?;
     // Cache the new value here, and invalidate the key in every other copy.
     write.insert(name);

@@ -62,11 +62,12 @@ fn tutorial_commands_print_the_documented_output() {
             servers.push(shell(&format!("exec {text}")).spawn().expect("a shell"));
             readiness.push("weft wait --members 4 --ready".to_owned());
         }
-        if language != "console" {
-            continue;
-        }
+        // Copies take their ports in the order in which they start.
         for check in readiness.drain(..) {
             wait_until(&check, TIMEOUT, || shell(&check).status().expect("a shell").success());
+        }
+        if language != "console" {
+            continue;
         }
         for step in text.split("$ ").skip(1) {
             let (line, expected) = step.split_once('\n').expect("a line");
@@ -81,8 +82,10 @@ fn tutorial_commands_print_the_documented_output() {
         }
     }
     assert_eq!((servers.len(), commands), (4, TUTORIAL.matches("\n$ ").count()));
-    for server in &mut servers {
-        assert!(shell(&format!("kill {}", server.id())).status().expect("a shell").success());
-        assert!(server.wait().expect("the server ends").success(), "SIGTERM should be handled");
+    for (server, signal) in servers.iter_mut().zip(["TERM", "INT", "TERM", "INT"]) {
+        assert!(
+            shell(&format!("kill -{signal} {}", server.id())).status().expect("a shell").success()
+        );
+        assert!(server.wait().expect("the server ends").success(), "SIG{signal} should be handled");
     }
 }
