@@ -232,7 +232,6 @@ impl Client {
     }
 
     /// Returns a clone whose requests must complete within `timeout`.
-    #[cfg(feature = "strong")]
     pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout: Some(timeout), ..self.clone() }
     }

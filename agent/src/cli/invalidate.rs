@@ -36,6 +36,7 @@ const JSON_ENVELOPE_BYTES: usize = 64 * 1024;
 /// waits for confirmation and exits 1 on timeout. A timeout does not undo the invalidation.
 ///
 /// KEY is literal: use --pattern for wildcards. To remove replicated values, use `weft delete`.
+/// If no peer has opened a cache of that name, the command warns on stderr and still succeeds.
 ///
 /// --stdin reads UTF-8 or UTF-16 text with any line endings. It stops at a key with surrounding
 /// whitespace, a control character or invalid UTF-8, unless --trim or --verbatim says how to read it.
@@ -220,10 +221,13 @@ pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
         sender.total.operation =
             operation.map_err(|failure| with_published_count(sender.total.published, failure))?;
     }
-    let Sender { total: mut response, namespaces, wildcard, .. } = sender;
+    let Sender { client, total: mut response, namespaces, wildcard, .. } = sender;
     let empty = (response.published == 0).then(|| "stdin contained no keys".to_owned());
     response.warnings.extend(empty.into_iter().chain(wildcard).chain(args.warnings()));
     response.warnings.iter().for_each(|warning| output::warn(warning));
+    if response.published > 0 {
+        namespace::warn_if_unused(&client, &namespaces);
+    }
     let has_enough = response.acks.as_ref().is_none_or(|acks| acks.enough)
         && !response.operation.as_ref().is_some_and(OperationResponse::timed_out);
     let text = match args.client.output {

@@ -14,6 +14,7 @@ mod browser_events;
 mod causal;
 mod commits;
 mod confirmation;
+mod consumers;
 mod doctor;
 mod error;
 mod fleet;

@@ -1,6 +1,7 @@
 //! The route table: the path, access rule and handlers of every route.
 
 mod audit;
+mod consumers;
 mod control;
 mod doctor;
 mod events;
@@ -55,6 +56,7 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/audit", ViewerGet, get(audit::latest).post(audit::start)),
         ("/v1/invalidate", Authenticated, post(invalidate::invalidate)),
         ("/v1/acks", Authenticated, get(invalidate::acks)),
+        ("/v1/consumers", Authenticated, get(consumers::check)),
         ("/v1/keys", PeerState, get(keys::list)),
         ("/v1/keys/add", Authenticated, post(keys::add)),
         ("/v1/keys/use", Authenticated, post(keys::use_key)),

@@ -18,6 +18,7 @@ pub(super) use self::audits::{Audit, Audits};
 pub(crate) use self::control::{Control, ReloadError};
 pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
 pub(crate) use self::sinks::RunningSink;
+use super::consumers::Consumers;
 use super::doctor::Doctor;
 use super::error::ApiError;
 use super::fleet::Fleet;
@@ -36,6 +37,7 @@ pub(crate) struct Admin {
     pub(super) waits: Arc<Semaphore>,
     pub(super) doctor: Arc<Doctor>,
     pub(super) audits: Audits,
+    pub(super) consumers: Consumers,
     pub(super) samples: Arc<Semaphore>,
     pub(super) fleet: Fleet,
     pub(super) fleet_streams: Arc<Semaphore>,
@@ -72,6 +74,7 @@ impl Admin {
             mesh,
             doctor: Arc::default(),
             audits: Audits::default(),
+            consumers: Consumers::default(),
             samples: Arc::new(Semaphore::new(SAMPLES_MAX)),
             fleet: Fleet::default(),
             fleet_streams: Arc::new(Semaphore::new(FLEET_STREAMS_MAX)),

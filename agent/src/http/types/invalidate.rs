@@ -122,6 +122,15 @@ impl InvalidateResponse {
     }
 }
 
+/// The response to `GET /v1/consumers`.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub(crate) struct ConsumersResponse {
+    pub(crate) schema: u32,
+    /// Whether every member has confirmed that it has no open cache of that name.
+    pub(crate) unused: bool,
+}
+
 /// The response to `GET /v1/acks`.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -37,9 +37,12 @@ fn invalidate_list(agent: &Agent, flags: &[&str], input: &[u8]) -> Output {
     pipe(agent, &[&["invalidate", "-n", "users", "--stdin"], flags].concat(), input).0
 }
 
-/// Returns the stdout of a command that succeeded without a warning.
+/// Returns the stdout of a command that succeeded without a warning, except that these meshes have
+/// no caches.
 fn clean_stdout(output: &Output) -> String {
-    assert!(output.status.success() && output.stderr.is_empty(), "{}", text(&output.stderr));
+    let stderr = text(&output.stderr);
+    let is_clean = stderr.lines().all(|line| line.contains("no peer has opened a cache"));
+    assert!(output.status.success() && is_clean, "{stderr}");
     text(&output.stdout)
 }
 
@@ -137,6 +140,8 @@ fn key_list_stops_reading_at_the_key_limit() {
 #[test]
 fn invalidate_warns_about_likely_mistakes_on_stderr() {
     let agent = replica();
+    // A watcher may consume any namespace, which leaves each command with one warning.
+    let _watch = agent.stream("/v1/watch", "").unwrap();
     for (args, words) in [
         (&["42"][..], ["\"default\"", "--namespace"]),
         (&["-n", "users", "user:*"], ["\"user:*\"", "--pattern"]),

@@ -50,6 +50,7 @@ mod thread_limit;
 #[cfg(target_os = "linux")]
 mod top;
 pub(crate) mod trace;
+mod unused_namespaces;
 mod value_drop;
 mod wakers;
 mod warm_restart;

@@ -8,7 +8,7 @@ use super::document::{Operation, get, post};
 use crate::http::routes::operations::RulesQuery;
 use crate::http::routes::records::{LeaseRequest, MessageRequest};
 use crate::http::routes::{
-    doctor, events, invalidate, invalidated, regions, strong, values, watch,
+    consumers, doctor, events, invalidate, invalidated, regions, strong, values, watch,
 };
 use crate::http::types::strong::{
     AcquireRequest, GetResponse, GroupStatus, LockResponse, LockStateResponse, OwnerRequest,
@@ -76,6 +76,15 @@ fn invalidation() -> Vec<Operation> {
             .query::<invalidate::AcksQuery>("boot=17&seq=5")
             .returns::<AcksResponse>()
             .error(503, "The record predates the agent's last restart, or the agent is busy.");
+
+        /// Check whether a namespace is unused.
+        ///
+        /// The agent asks the members, for at most 250 ms. `unused` is false if one does not
+        /// respond, or if a gateway, a sink, a browser or a watcher of this agent may consume the
+        /// namespace. The agent remembers that result for 10 s.
+        get_consumers: get("/v1/consumers")
+            .query::<consumers::ConsumersQuery>("namespace=users")
+            .returns::<types::ConsumersResponse>();
 
         /// Grant, renew or revoke a lease.
         ///
