@@ -26,7 +26,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Each peer has its own cache. Caches with the same name share invalidations.
     let users_one = one.cache::<String>("users")?;
     let users_two = two.cache::<String>("users")?;
-    users_two.get_or_load("user:1", async || load("Ada")).await?;
+    users_two.read_through("user:1", async || load("Ada")).await?;
     assert_eq!(users_two.get("user:1").as_deref(), Some("Ada"));
 
     // A write at peer one invalidates the copy at peer two. Invalidation is asynchronous, so the
@@ -41,7 +41,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
     assert_eq!(users_two.get("user:1"), None);
-    let loaded = users_two.get_or_load("user:1", async || load("Ada Lovelace")).await?;
+    let loaded = users_two.read_through("user:1", async || load("Ada Lovelace")).await?;
     println!("peer two now reads {loaded:?}");
 
     two.leave().await;

@@ -63,7 +63,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 
     // Ann's next request misses the cache, and the database has no session for her.
-    let user = caches[2].get_or_load("phone", async || Ok::<_, Infallible>("anonymous".to_owned()));
+    let user =
+        caches[2].read_through("phone", async || Ok::<_, Infallible>("anonymous".to_owned()));
     assert_eq!(user.await?, "anonymous");
     for mesh in services {
         mesh.leave().await;

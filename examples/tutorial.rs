@@ -43,12 +43,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 async fn read(State(users): State<Cache<String>>, Path(id): Path<u32>) -> Response {
     let key = weft::key(id);
-    // `get_or_load` checks the cache too. This lookup only labels the response.
+    // `read_through` checks the cache too. This lookup only labels the response.
     if let Some(name) = users.get(&key) {
         return Ok(format!("{name} (from the cache)\n"));
     }
-    let load = async move || fs::read_to_string(format!("data/{id}")).await;
-    let name = users.get_or_load(key, load).await.map_err(failed)?;
+    let load = || fs::read_to_string(format!("data/{id}"));
+    let name = users.read_through(key, load).await.map_err(failed)?;
     Ok(format!("{name} (from the database)\n"))
 }
 
@@ -57,7 +57,7 @@ async fn write(State(users): State<Cache<String>>, Path(id): Path<u32>, name: St
     let write = users.begin_write(weft::key(id)).await.map_err(failed)?;
     fs::write(format!("data/{id}"), &name).await.map_err(failed)?;
     // Cache the new value here, and invalidate the key in every other copy.
-    write.insert(name);
+    write.commit_value(name).await.map_err(failed)?;
     Ok("saved\n".to_owned())
 }
 

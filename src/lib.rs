@@ -9,7 +9,7 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use weft::{EntryOptions, Mesh};
+//! use weft::Mesh;
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -20,13 +20,13 @@
 //! let users = mesh.cache_builder::<String>("users").time_to_live(Duration::from_secs(600)).build()?;
 //!
 //! // Concurrent misses of one key share a single load.
-//! let name = users.get_or_load("42", async || Ok::<_, std::io::Error>("Ada".to_owned())).await?;
+//! let name = users.read_through("42", async || Ok::<_, std::io::Error>("Ada".to_owned())).await?;
 //! assert_eq!(name, "Ada");
 //!
 //! // Begin a write before changing the database. Finishing it stores the new value here and
 //! // invalidates the key on every other peer.
 //! let write = users.begin_write("42").await?;
-//! write.commit("Ada Lovelace".to_owned(), &EntryOptions::new()).await?;
+//! write.commit_value("Ada Lovelace".to_owned()).await?;
 //! assert_eq!(users.get("42").as_deref(), Some("Ada Lovelace"));
 //!
 //! users.invalidate("42").await?;

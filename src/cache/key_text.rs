@@ -29,7 +29,7 @@ thread_local! {
 /// | Value | Text |
 /// | --- | --- |
 /// | Integer, `bool` | `42`, `-1`, `true` |
-/// | String | As is, except that backslashes and a final `N` get one more backslash: `\N` is `None` |
+/// | String | As is, but `\N`, which is Python's `None`, becomes `\\N`, and so on |
 /// | `Uuid`, with the feature `uuid` | Lowercase with hyphens |
 /// | Tuple | Its parts joined by `:`, with a backslash before each `:` and `\` within a part |
 ///
