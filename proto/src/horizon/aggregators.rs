@@ -56,13 +56,30 @@ pub(super) fn aggregators(own: PeerId, live: &BTreeMap<PeerId, Boot>) -> Vec<[Pe
     (0..parts_for(live.len())).map(|part| aggregators_of(part, own, live)).collect()
 }
 
+fn rank(peer: PeerId, part: usize) -> u64 {
+    mix(peer.0 ^ mix(part as u64 + 1))
+}
+
+/// Returns a part's aggregators and its *standby*, the member that ranks next. Returns none if every
+/// peer queries every other anyway.
+pub(super) fn helpers(
+    part: usize,
+    pair: [PeerId; 2],
+    own: PeerId,
+    live: &BTreeMap<PeerId, Boot>,
+) -> impl Iterator<Item = PeerId> {
+    let others = live.keys().copied().chain([own]).filter(|peer| !pair.contains(peer));
+    let standby = others.max_by_key(|&peer| rank(peer, part));
+    let standby = standby.filter(|_| live.len() >= ALL_TO_ALL_PEERS_MAX);
+    standby.into_iter().flat_map(move |standby| [pair[0], pair[1], standby])
+}
+
 /// Returns the two members with the highest hash for `part` (rendezvous hashing).
 fn aggregators_of(part: usize, own: PeerId, live: &BTreeMap<PeerId, Boot>) -> [PeerId; 2] {
-    let rank = |peer: PeerId| mix(peer.0 ^ mix(part as u64 + 1));
-    let mut first = (rank(own), own);
+    let mut first = (rank(own, part), own);
     let mut second = first;
     for &peer in live.keys() {
-        let candidate = (rank(peer), peer);
+        let candidate = (rank(peer, part), peer);
         if candidate > first {
             (first, second) = (candidate, first);
         } else if candidate > second || second == first {

@@ -18,6 +18,8 @@
 
 mod aggregators;
 mod departed;
+mod detour;
+mod links;
 mod loss;
 mod proofs;
 mod queries;
@@ -36,7 +38,9 @@ use crate::wire::section::{
     AGE_UNKNOWN, Class, FreshnessQuery, FreshnessReply, Listed, Listing, PartReply,
 };
 
-use self::aggregators::{aggregators, part_of, parts_for, period_for, targets};
+use self::aggregators::{part_of, parts_for, period_for, targets};
+use self::detour::Detours;
+use self::links::Links;
 use self::loss::Loss;
 use self::proofs::StreamProofs;
 use self::queries::{OpenQueries, OpenQuery};
@@ -159,7 +163,11 @@ pub struct Horizon {
     queries: OpenQueries,
     /// The live members that have been queried.
     losses: BTreeMap<PeerId, Loss>,
+    links: Links,
+    detours: Detours,
     new_members: BTreeSet<PeerId>,
+    /// The live members to query at once, for their own streams only.
+    extra_queries: BTreeSet<PeerId>,
     next_serial: u64,
     next_query_at: Instant,
     recomputed_at: Instant,
@@ -197,7 +205,10 @@ impl Horizon {
             aggregators: Vec::new(),
             queries: OpenQueries::new(),
             losses: BTreeMap::new(),
+            links: Links::default(),
+            detours: Detours::default(),
             new_members: BTreeSet::new(),
+            extra_queries: BTreeSet::new(),
             next_serial: 1,
             next_query_at: Instant::ZERO,
             recomputed_at: Instant::ZERO,
@@ -262,6 +273,7 @@ impl Horizon {
     pub fn up(&mut self, origin: Origin, streams: &Streams, now: Instant) {
         self.expects_others = true;
         let before = self.live.insert(origin.peer, origin.boot);
+        self.links.add(origin.peer, now);
         self.aggregators.clear();
         if let Some(boot) = before.filter(|&boot| boot != origin.boot) {
             self.mark_down(Origin { boot, ..origin }, now);
@@ -289,7 +301,9 @@ impl Horizon {
             self.mark_down(Origin { peer, boot }, now);
         }
         self.new_members.remove(&peer);
+        self.extra_queries.remove(&peer);
         self.losses.remove(&peer);
+        self.links.remove(peer);
         self.aggregators.clear();
     }
 
@@ -423,6 +437,13 @@ impl Horizon {
         self.new_members.insert(peer);
     }
 
+    fn query_deadline(&self) -> Instant {
+        if !self.new_members.is_empty() || !self.extra_queries.is_empty() {
+            return Instant::ZERO;
+        }
+        self.detour_deadline().map_or(self.next_query_at, |at| at.min(self.next_query_at))
+    }
+
     /// Returns the queries that are due, with their recipients.
     pub fn due(
         &mut self,
@@ -430,7 +451,7 @@ impl Horizon {
         streams: &Streams,
         rng: &mut Rng,
     ) -> Vec<(PeerId, FreshnessQuery)> {
-        if now < self.next_query_at && self.new_members.is_empty() {
+        if now < self.query_deadline() {
             return Vec::new();
         }
         let own = streams.own();
@@ -446,13 +467,17 @@ impl Horizon {
             self.next_query_at = now + period * 9 / 10 + period / 100 * jitter;
             self.dirty = true;
             if streams.joined() {
-                if self.aggregators.is_empty() {
-                    self.aggregators = aggregators(own.peer, &self.live);
-                }
-                for (peer, wanted) in targets(own.peer, &self.live, &self.aggregators, rng) {
+                self.select_aggregators(own.peer);
+                let targets = targets(own.peer, &self.live, &self.aggregators, rng);
+                for (&peer, wanted) in &targets {
                     *recipients.entry(peer).or_insert(0) |= wanted;
                 }
+                self.detours.start_round(targets, now);
             }
+        }
+        let extra = std::mem::take(&mut self.extra_queries).into_iter().map(|peer| (peer, 0));
+        for (peer, wanted) in extra.chain(self.detours_due(own.peer, now)) {
+            *recipients.entry(peer).or_insert(0) |= wanted;
         }
         if recipients.is_empty() {
             return Vec::new();
@@ -460,6 +485,7 @@ impl Horizon {
         self.sync_streams(streams, now);
         let (fingerprints, heads) = self.fingerprints(parts, streams);
         let build_query = |(peer, wanted): (PeerId, u32)| {
+            self.links.on_query(peer, now);
             let nonce = self.queries.insert(OpenQuery {
                 peer,
                 number: self.losses.entry(peer).or_default().on_query(),
@@ -527,6 +553,7 @@ impl Horizon {
     fn accept(&mut self, from: Origin, query: OpenQuery, streams: &Streams, now: Instant) {
         let Some(reply) = query.reply else { return };
         self.losses.entry(from.peer).and_modify(|loss| loss.on_reply(query.number, now));
+        self.links.on_response(from.peer, now.saturating_since(query.sent_at));
         self.sync_streams(streams, now);
         let known = |(&origin, &(class, head)): (&Origin, &(Class, Seq))| {
             class == Class::Closed
@@ -660,13 +687,8 @@ impl Horizon {
     /// Returns the next deadline.
     #[must_use]
     pub fn poll_timeout(&self) -> Instant {
-        let new_members = (!self.new_members.is_empty()).then_some(Instant::ZERO);
-        let reckon = self.dirty.then(|| self.recomputed_at + RECOMPUTE_INTERVAL);
-        [Some(self.next_query_at), new_members, reckon]
-            .into_iter()
-            .flatten()
-            .min()
-            .unwrap_or(self.next_query_at)
+        let query_at = self.query_deadline();
+        if self.dirty { query_at.min(self.recomputed_at + RECOMPUTE_INTERVAL) } else { query_at }
     }
 
     /// Checks the internal invariants, and panics if one is violated.

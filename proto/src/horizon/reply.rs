@@ -105,6 +105,7 @@ impl Horizon {
         at: Instant,
     ) -> (FreshnessReply, Vec<Listing>) {
         self.sync_streams(streams, at);
+        self.help(streams.own().peer, requester.peer, query, at);
         let parts = query.streams.len();
         let (fingerprints, heads) = self.fingerprints(parts, streams);
         let mut by_part: Vec<Vec<(Origin, &StreamProofs)>> = vec![Vec::new(); parts];

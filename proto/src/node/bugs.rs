@@ -4,6 +4,12 @@ use super::Node;
 use super::introduction::Introduction;
 
 impl Node {
+    /// Injects a bug: when asked to forward proofs, this peer does not wait for the origins' replies.
+    #[doc(hidden)]
+    pub const fn vouch_early(&mut self) {
+        self.horizon.vouch_early();
+    }
+
     /// Injects a bug: this peer takes its first member list for complete, and greets no member.
     #[doc(hidden)]
     pub const fn skip_introduction(&mut self) {

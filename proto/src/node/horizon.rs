@@ -119,6 +119,26 @@ impl Node {
         self.horizon.lossy(now.at)
     }
 
+    /// Returns the live members that have been answering other peers, but not this one, for longer
+    /// than packet loss explains.
+    pub fn cut_links(&self) -> impl Iterator<Item = PeerId> {
+        self.horizon.cut_links()
+    }
+
+    /// Returns `true` if a live member has answered another peer since it stopped answering this
+    /// one. Unlike [`cut_links`](Self::cut_links), this can be due to a few lost packets.
+    #[must_use]
+    pub fn answers_only_others(&self, peer: PeerId) -> bool {
+        self.horizon.answers_only_others(peer)
+    }
+
+    /// Tests the links to a few members that have not acknowledged `seq`, so that
+    /// [`answers_only_others`](Self::answers_only_others) covers them.
+    pub fn check_unconfirmed_links(&mut self, now: Now, seq: Seq) {
+        let behind = self.spread.window.confirmations().filter(|&(_, upto)| upto < seq);
+        self.horizon.check_links(behind.map(|(peer, _)| peer), now.at);
+    }
+
     /// Adds a live member to the watermark.
     pub(super) fn track_member(&mut self, origin: Origin, now: Now) {
         self.horizon.up(origin, &self.streams, now.at);
@@ -236,6 +256,13 @@ impl Node {
 
     /// Sends the queries that are due, and recomputes the watermark.
     pub(super) fn drive_horizon(&mut self, now: Now) {
+        if self.streams.joined() {
+            // The failure detector probes each member at least once in this time.
+            let probes = u32::try_from(2 * self.spread.members().len()).unwrap_or(u32::MAX);
+            let time = self.config.member.probe_period.saturating_mul(probes);
+            let heard_at = |peer| self.spread.path(peer, now.at, Duration::ZERO)?.heard_at;
+            self.horizon.check_silent_link(heard_at, time, now.at);
+        }
         let due = self.horizon.due(now.at, &self.streams, &mut self.rng);
         // Check periodically for a higher generation of this peer's name. Its stream would seem to
         // supersede the local one and never end, which would stall every peer's watermark.

@@ -3,6 +3,7 @@
 mod addresses;
 mod byzantine;
 mod counters;
+mod cut_links;
 mod duplicate_names;
 mod encryption;
 mod endings;
