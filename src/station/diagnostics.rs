@@ -20,6 +20,9 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum interval between logged warnings, so that packets from many addresses cannot flood the
 /// log.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a peer must keep responding to count as refusing this one. Admission takes a few round
+/// trips after the first response.
+const ADMISSION_TIME: Duration = Duration::from_secs(3);
 
 /// How a peer is attached to the network.
 #[derive(Clone, Copy, Debug)]
@@ -50,8 +53,39 @@ pub(super) struct Diagnostics {
     pub(super) may_have_strangers: bool,
     /// Since when this peer has heard others through its broker without ever joining them.
     hearing_since: Option<Instant>,
+    responses: Responses,
     updated_at: Instant,
     logged_at: Option<Instant>,
+}
+
+/// Tells the responses to hellos that show a refusal from those that precede an admission.
+#[derive(Debug, Default)]
+struct Responses {
+    latest: Option<Answered>,
+    /// When the first and the latest response were seen since this peer last had a live member.
+    futile: Option<(Instant, Instant)>,
+    had_members: bool,
+}
+
+impl Responses {
+    /// Returns the latest response, if it shows that a running peer does not admit this one.
+    fn refusal<'a>(&mut self, node: &'a Node, now: Now, is_first: bool) -> Option<&'a Answered> {
+        let response = last_response(node, now);
+        if response != self.latest.as_ref() {
+            self.latest = response.cloned();
+            self.futile = response.map(|_| (self.futile.map_or(now.at, |(at, _)| at), now.at));
+        }
+        if node.live_members() > 0 {
+            (self.futile, self.had_members) = (None, true);
+        }
+        let (first, latest) = self.futile?;
+        // Any response keeps a starting peer from taking itself for the first.
+        let is_starting = !self.had_members && !is_first;
+        response.filter(|Answered { by, from, to, .. }| {
+            let is_misaddressed = *to != node.config().addr || *from != by.addr;
+            is_starting || is_misaddressed || latest >= first + ADMISSION_TIME
+        })
+    }
 }
 
 impl Diagnostics {
@@ -85,14 +119,15 @@ impl Diagnostics {
             && matches!(attachment, Attachment::Broker { heard_at: Some(at), .. } if is_recent(at));
         self.hearing_since = hears_others.then(|| self.hearing_since.unwrap_or(now.at));
         let is_unadmitted = self.hearing_since.is_some_and(|at| now.at >= at + SEED_TIMEOUT);
-        let has_response = last_response(node, now).is_some()
-            || hears_others && !self.is_first && rejections.is_empty();
+        let refusal = self.responses.refusal(node, now, self.is_first);
+        let has_response =
+            refusal.is_some() || hears_others && !self.is_first && rejections.is_empty();
         // Arbitrary senders may use any key, but seeds are expected to belong to this mesh. If a
         // seed's packets are rejected, this peer is not the first member.
         self.shut_out = if !is_alone {
             None
         } else if has_response {
-            Some(explain_isolation(node, now, attachment))
+            Some(explain_isolation(node, now, attachment, refusal))
         } else {
             let by_seed = rejections.iter().find(|(from, _)| self.seeds.contains(from));
             by_seed.map(|(_, finding)| finding.to_string())
@@ -105,7 +140,7 @@ impl Diagnostics {
         let mut findings = Vec::new();
         if is_alone && timed_out && (has_response || is_unadmitted || !self.seeds.is_empty()) {
             let severity = if self.is_first { Severity::Warning } else { Severity::Critical };
-            let warning = explain_isolation(node, now, attachment);
+            let warning = explain_isolation(node, now, attachment, refusal);
             findings.push(Finding::from_warning("isolated", severity, &warning));
         }
         if let Attachment::Udp { bound, has_local_multicast: true, .. } = attachment
@@ -152,7 +187,12 @@ impl Diagnostics {
 }
 
 /// Explains why this peer has no live members.
-fn explain_isolation(node: &Node, now: Now, attachment: Attachment) -> String {
+fn explain_isolation(
+    node: &Node,
+    now: Now,
+    attachment: Attachment,
+    refusal: Option<&Answered>,
+) -> String {
     let Attachment::Udp { bound, is_local_ip, .. } = attachment else {
         return "other peers use the broker but have not admitted this one; check that all have the \
                 same key, and that a round trip through the broker takes under a second"
@@ -165,7 +205,7 @@ fn explain_isolation(node: &Node, now: Now, attachment: Attachment) -> String {
              set `bind` to 0.0.0.0 or [::] if the host's addresses can change"
         );
     }
-    let Some(Answered { by, from, to, .. }) = last_response(node, now) else {
+    let Some(Answered { by, from, to, .. }) = refusal else {
         // A shared list of seeds has this host's own name, which often resolves to loopback.
         let is_own = |from: &SocketAddr| from.ip().is_loopback() && from.port() == bound.port();
         let echoed = node.echoed(now).filter(|from| !is_own(from));
@@ -303,6 +343,6 @@ mod tests {
 
         let bound = SocketAddr::from(([0, 0, 0, 0], balancer.port()));
         let itself = Attachment::Udp { bound, has_local_multicast: false, is_local_ip: |_| true };
-        assert!(!explain_isolation(&node, at(20), itself).contains(text));
+        assert!(!explain_isolation(&node, at(20), itself, None).contains(text));
     }
 }
