@@ -12,9 +12,7 @@ use weft_proto::time::Times;
 use super::recorder::millis;
 use super::report::{CacheSummary, RoleSummary, Summary};
 use super::source::{Source, counters, is_internal};
-use crate::view::{
-    BrokerStatus, Finding, HorizonPolicy, HorizonStatus, MemberState, Severity, View,
-};
+use crate::view::{BrokerStatus, Finding, HorizonStatus, MemberState, Severity, View};
 
 /// Limits that keep a summary within a few dozen packets.
 const CACHES_MAX: usize = 100;
@@ -24,8 +22,8 @@ const FINDINGS_MAX: usize = 64;
 /// time.
 const RECENT_EVENTS: Duration = Duration::from_secs(15);
 
-/// Longer than any failure detector takes.
-const STALLED_AFTER: Duration = Duration::from_secs(60);
+/// Longer than a crash stops a horizon under the `available` policy.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
 
 /// A view that is older than this is replaced before it is reported, because rates that are derived
 /// from its counters would be wrong. An idle loop publishes no view, so this also limits the wait.
@@ -53,8 +51,8 @@ pub(super) async fn answer(source: &Source, request: Request) -> Summary {
 pub(super) fn build(source: &Source, Request { history }: Request) -> Summary {
     let (view, stats) = (source.view(), source.registry.stats());
     let horizon = source.horizon(view.as_deref());
-    let stalled = stalled(&horizon);
     let name = view.as_ref().map_or(&source.name, |view| &view.status.name).clone();
+    let stalled = view.as_ref().and_then(|view| stalled(&horizon, view));
     let view = view.unwrap_or_default();
     let is_unreachable = |state| matches!(state, MemberState::Suspect | MemberState::Down);
     let unreachable = view.members.iter().filter(|member| is_unreachable(member.state));
@@ -152,17 +150,31 @@ fn p99_us(times: &Times) -> Option<u64> {
     (count > 0).then(|| Times::BOUNDS[below.min(Times::BOUNDS.len() - 1)])
 }
 
-/// Reports a strict horizon that waits for another peer. Unlike `member_down`, this outlasts the
-/// peer's entry in the member list.
-pub(super) fn stalled(horizon: &HorizonStatus) -> Option<Finding> {
-    let is_stalled = horizon.policy == HorizonPolicy::Strict && horizon.age? > STALLED_AFTER;
-    let peer = horizon.held_back_by.as_ref().filter(|_| is_stalled)?;
-    Some(Finding::new(
-        "horizon_stalled",
-        Severity::Warning,
-        format!("the staleness bound has been waiting for {peer} for more than a minute"),
-        "restore that peer, or run `weft forget` with its name if it is gone for good",
-    ))
+/// Reports a horizon that has stopped or never started, whatever the cause.
+pub(super) fn stalled(horizon: &HorizonStatus, view: &View) -> Option<Finding> {
+    if horizon.age.unwrap_or(Duration::from_millis(view.status.uptime_ms)) <= STALLED_AFTER {
+        return None;
+    }
+    // Forwarded proofs share one age, so a live member with the oldest need not be the cause.
+    let absent = horizon.held_back_by.as_ref().filter(|&name| {
+        !view.members.iter().any(|member| member.name == *name && member.state.is_live())
+    });
+    let (awaited, remedy) = absent.map_or(
+        ("other peers", "check the seeds and the findings of all peers, or run `weft doctor`"),
+        |name| {
+            (
+                name.as_str(),
+                "restore that peer, or run `weft forget` with its name if it is gone for good",
+            )
+        },
+    );
+    // The first peer of a mesh is started like this on purpose.
+    let is_first = horizon.age.is_none() && view.members.len() == 1;
+    let severity = if is_first { Severity::Info } else { Severity::Warning };
+    let seconds = STALLED_AFTER.as_secs();
+    let message =
+        format!("the staleness bound has been waiting for {awaited} for more than {seconds} s");
+    Some(Finding::new("horizon_stalled", severity, message, remedy))
 }
 
 fn violations((namespace, stats): &(String, CacheStats)) -> Option<Finding> {

@@ -92,16 +92,13 @@ fn recorder_keeps_member_events_through_steady_repairs() {
 }
 
 #[test]
-fn only_a_strict_horizon_that_waits_for_a_minute_is_a_finding() {
+fn horizon_that_waits_for_over_30_seconds_is_a_finding() {
     use crate::view::HorizonPolicy::{Available, Strict};
     let is_reported = |(policy, seconds)| {
         let (age, held_back_by) = (Some(Duration::from_secs(seconds)), Some("b".to_owned()));
         let horizon =
             crate::view::HorizonStatus { age, policy, held_back_by, among_reachable: false };
-        super::summary::stalled(&horizon).is_some()
+        super::summary::stalled(&horizon, &crate::view::View::default()).is_some()
     };
-    assert_eq!(
-        [(Strict, 61), (Strict, 60), (Available, 61)].map(is_reported),
-        [true, false, false]
-    );
+    assert_eq!([(Strict, 31), (Strict, 30), (Available, 31)].map(is_reported), [true, false, true]);
 }

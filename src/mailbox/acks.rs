@@ -49,9 +49,18 @@ pub(crate) struct AckReport {
     pub(crate) seq: u64,
     /// The name, zone and latency of each peer that acknowledged.
     pub(crate) by: Vec<(PeerName, Label, Duration)>,
-    /// The name of each missing peer, and whether it is live.
-    pub(crate) missing: Vec<(PeerName, bool)>,
+    /// The name of each missing peer, and what is known of it.
+    pub(crate) missing: Vec<(PeerName, Reach)>,
     pub(crate) is_satisfied: bool,
+}
+
+/// The state of a member that did not acknowledge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    Live,
+    /// It is live and answers other peers, but not this one.
+    LinkCut,
+    Down,
 }
 
 /// A permit for one acknowledgement wait, released on drop.

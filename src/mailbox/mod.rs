@@ -24,7 +24,7 @@ use weft_proto::wire::note::Targets;
 
 pub use self::ack_log::{AckEvent, AckEvents};
 pub(crate) use self::ack_log::{AckLog, AckResult};
-pub(crate) use self::acks::{AckReport, AckRequest, AckSlot, Quorum};
+pub(crate) use self::acks::{AckReport, AckRequest, AckSlot, Quorum, Reach};
 use crate::types::{Behind, ConsistencyToken, PublishError};
 
 /// The maximum number of requests in the mailbox. Further ones are rejected.

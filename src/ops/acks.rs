@@ -18,7 +18,7 @@ use weft_proto::wire::note::{Priority, Targets};
 
 use super::refusal::Refusal;
 use crate::mailbox::{
-    ACKS_MAX, AckReport, AckRequest, AckResult, AckSlot, Mailbox, Quorum, Request,
+    ACKS_MAX, AckReport, AckRequest, AckResult, AckSlot, Mailbox, Quorum, Reach, Request,
 };
 use crate::registry::Registry;
 use crate::types::PublishError;
@@ -283,8 +283,11 @@ impl AckReport {
             zone: zone.to_string(),
             after,
         };
-        let missed =
-            |(peer, is_live): (PeerName, bool)| Missing { peer: peer.to_string(), is_live };
+        let missed = |(peer, reach): (PeerName, Reach)| Missing {
+            peer: peer.to_string(),
+            is_live: reach != Reach::Down,
+            is_link_cut: reach == Reach::LinkCut,
+        };
         let acks =
             Acks { boot: self.boot, seq: self.seq, by: self.by.into_iter().map(ack).collect() };
         (acks, self.missing.into_iter().map(missed).collect())
@@ -327,6 +330,9 @@ pub struct Missing {
     pub peer: String,
     /// Whether the peer is still live. If so, it is slow or its acknowledgements are being lost.
     pub is_live: bool,
+    /// Whether the peer answers other peers but not this one, so that the link between the two is
+    /// at fault. Detecting that takes about a second, or up to five in a large mesh.
+    pub is_link_cut: bool,
 }
 
 /// An error returned when waiting for acknowledgements.
@@ -400,9 +406,13 @@ impl fmt::Display for MissingList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const SHOWN_MAX: usize = 8;
         for (index, missing) in self.0.iter().take(SHOWN_MAX).enumerate() {
-            let (comma, down) =
-                (if index > 0 { ", " } else { "" }, if missing.is_live { "" } else { " (down)" });
-            write!(f, "{comma}{}{down}", missing.peer)?;
+            let comma = if index > 0 { ", " } else { "" };
+            let cause = match missing {
+                Missing { is_live: false, .. } => " (down)",
+                Missing { is_link_cut: true, .. } => " (its link with this peer is cut)",
+                _ => "",
+            };
+            write!(f, "{comma}{}{cause}", missing.peer)?;
         }
         match self.0.len().saturating_sub(SHOWN_MAX) {
             0 if self.0.is_empty() => f.write_str("no known peer"),

@@ -16,7 +16,7 @@ use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 use weft_proto::wire::note::Targets;
 
-use crate::mailbox::{AckEvent, AckLog, AckReport, AckRequest, AckResult, AckSlot, Quorum};
+use crate::mailbox::{AckEvent, AckLog, AckReport, AckRequest, AckResult, AckSlot, Quorum, Reach};
 
 /// The interval between scans for cancelled waits.
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
@@ -192,6 +192,11 @@ impl AckWaits {
             };
             self.timed_out.retain(|_, entry| is_retained(entry));
             self.remove_departed_members(node);
+            if let Some((&(seq, _), oldest)) = self.waiting.first_key_value()
+                && now.at >= oldest.started_at + SCAN_INTERVAL
+            {
+                node.check_unconfirmed_links(now, seq);
+            }
         }
         if !self.waiting.is_empty() {
             node.ask_for_confirmations(now, false);
@@ -268,7 +273,11 @@ impl AckWaits {
         satisfied.into_iter().for_each(|key| self.complete(key, |_| Vec::new()));
     }
 
-    fn complete(&mut self, key: WaiterKey, missing: impl FnOnce(&Waiter) -> Vec<(PeerName, bool)>) {
+    fn complete(
+        &mut self,
+        key: WaiterKey,
+        missing: impl FnOnce(&Waiter) -> Vec<(PeerName, Reach)>,
+    ) {
         let Some(waiter) = self.waiting.remove(&key) else { return };
         self.deadlines.remove(&(waiter.deadline, key));
         let (is_satisfied, missing) = (waiter.is_satisfied(), missing(&waiter));
@@ -314,16 +323,22 @@ fn targeted(node: &Node, live: &Arc<[PeerId]>, targets: Option<&Targets>) -> Arc
 }
 
 /// Returns the members that were live when the wait began and have not acknowledged, each with
-/// whether it is still live. A member that this peer has not met yet is named by its ID.
+/// its state. A member that this peer has not met yet is named by its ID.
 fn missing(
     node: &Node,
     now: Now,
     live: &BTreeSet<PeerId>,
     waiter: &Waiter,
-) -> Vec<(PeerName, bool)> {
+) -> Vec<(PeerName, Reach)> {
     let missing = waiter.live.iter().filter(|peer| !waiter.peers.contains(peer));
-    let named = |&peer| Some((node.member(peer)?.name.clone(), live.contains(&peer)));
+    let reach = |peer| match (live.contains(&peer), node.answers_only_others(peer)) {
+        (false, _) => Reach::Down,
+        (true, true) => Reach::LinkCut,
+        (true, false) => Reach::Live,
+    };
+    let named = |&peer| Some((node.member(peer)?.name.clone(), reach(peer)));
     let unmet = if waiter.lacks_members { node.unmet_members(now) } else { Vec::new() };
-    let unmet = unmet.iter().filter_map(|peer| Some((PeerName::new(peer.to_string()).ok()?, true)));
+    let unmet =
+        unmet.iter().filter_map(|peer| Some((PeerName::new(peer.to_string()).ok()?, Reach::Live)));
     missing.filter_map(named).chain(unmet).collect()
 }

@@ -19,7 +19,8 @@ use crate::view::{Finding, Member};
 /// How long a name conflict is reported. An ongoing conflict is raised again every minute.
 const NAME_CONFLICT_TTL: Duration = Duration::from_secs(150);
 
-/// The number of suspect and down members that are reported, which bounds the size of a status.
+/// The number of suspect and down members that are reported, and of cut links. This bounds the size
+/// of a status.
 const UNREACHABLE_MAX: usize = 32;
 
 /// The number of peers that one informational code is reported for, or one warning names.
@@ -88,6 +89,7 @@ impl Station {
         }));
         findings
             .extend(self.unreachable_members().chain(self.long_absent(now)).take(UNREACHABLE_MAX));
+        findings.extend(node.cut_links().take(UNREACHABLE_MAX).map(|peer| self.link_cut(peer)));
         findings.extend(self.reused_names(now));
         findings.extend(other_detector(members));
         findings.extend(self.retirement_finding(now));
@@ -228,6 +230,17 @@ impl Station {
             format!("another live peer at {} has this peer's name {configured}", other.addr),
             format!("give each peer a unique name (this peer continues as {own})"),
         ))
+    }
+
+    fn link_cut(&self, peer: PeerId) -> Finding {
+        let (own, name) = (&self.peer.node.config().name, self.name_of(peer));
+        let message = format!(
+            "the link between {own} and {name} is cut: {name} answers only other peers, so waits \
+             for its acknowledgements can fail"
+        );
+        let remedy = "allow traffic between the two in both directions (`weft doctor` shows which \
+                      is blocked)";
+        Finding::new("link_cut", Warning, message, remedy).about(name)
     }
 
     fn path_finding(&self, peer: PeerId, fault: PathFault) -> Finding {

@@ -9,6 +9,7 @@ mod batches;
 mod broker_outages;
 mod catching_up;
 mod causal_losses;
+mod cut_links;
 mod deadlines;
 mod departed_writers;
 mod failure_detectors;
