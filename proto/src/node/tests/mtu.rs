@@ -80,7 +80,8 @@ fn retried_pull_gets_small_packets_before_probing_completes() {
     net.run_for(SECOND);
     net.links.mtu = PACKET_BYTES_LEAST;
     publish(&mut net, 0, 400);
-    net.wait_until("converged", Duration::from_millis(100), Net::converged);
+    // Pulls go to random peers, so this takes from 40 to 200 ms.
+    net.wait_until("converged", Duration::from_millis(300), Net::converged);
     assert_eq!(net.peer(0).node.packet_bytes(), 1_472, "probing has not finished");
 }
 
