@@ -156,7 +156,9 @@ impl Peer {
         };
         let local = before.iter().filter(is_awaited).map(|it| format!("process {}", it.pid));
         let remote = missing.into_iter().filter(|it| self.slot_of(&it.peer).is_none());
-        let silent: Vec<String> = local.chain(remote.map(|it| it.peer)).collect();
+        let cause = |is_cut| if is_cut { " (its link with this process is cut)" } else { "" };
+        let remote = remote.map(|it| format!("{}{}", it.peer, cause(it.is_link_cut)));
+        let silent: Vec<String> = local.chain(remote).collect();
         if silent.is_empty() {
             return Ok(());
         }

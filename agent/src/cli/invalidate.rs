@@ -265,8 +265,12 @@ fn describe_acks(acks: &AcksReport) -> String {
     let confirmed =
         acks.by.iter().map(|ack| format!("{} after {:.1} ms", ack.peer, ack.after_us as f64 / 1e3));
     let confirmed = confirmed.collect::<Vec<_>>().join(", ");
-    let down = |missing: &MissingRow| if missing.live { "" } else { " (down)" };
-    let missing = acks.missing.iter().map(|missing| format!("{}{}", missing.peer, down(missing)));
+    let cause = |missing: &MissingRow| match missing {
+        MissingRow { live: false, .. } => " (down)",
+        MissingRow { link_cut: true, .. } => " (its link with this agent is cut)",
+        _ => "",
+    };
+    let missing = acks.missing.iter().map(|missing| format!("{}{}", missing.peer, cause(missing)));
     let missing = missing.collect::<Vec<_>>().join(", ");
     match (confirmed.is_empty(), missing.is_empty()) {
         (true, true) => String::new(),

@@ -104,6 +104,8 @@ fn classify(
         "member_suspect" | "socket_buffer" => return None,
         "member_down" if subject.is_some() => return None,
         "clock_skew" if subject.is_some_and(|peer| peer.clock.is_some()) => return None,
+        "link_cut" if subject.is_some_and(|peer| peer.canary.is_some()) => return None,
+        "link_cut" => ("blocked_link", Critical),
         "member_down" => ("stopped_peer", Critical),
         "broker_disconnected" => ("broker", Critical),
         "advertised_unreachable" | "path_mtu" if evidence.broker.is_some() => ("broker", Warning),

@@ -173,13 +173,20 @@ pub(crate) struct AckRow {
 pub(crate) struct MissingRow {
     pub(crate) peer: String,
     pub(crate) live: bool,
+    /// Whether the member answers other peers but not this agent. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) link_cut: bool,
 }
 
 impl AcksReport {
     pub(crate) fn new(enough: bool, acks: Acks, missing: Vec<Missing>) -> Self {
         let micros = |after: Duration| u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
         let ack = |ack: Ack| AckRow { after_us: micros(ack.after), peer: ack.peer, zone: ack.zone };
-        let missed = |missing: Missing| MissingRow { peer: missing.peer, live: missing.is_live };
+        let missed = |missing: Missing| MissingRow {
+            peer: missing.peer,
+            live: missing.is_live,
+            link_cut: missing.is_link_cut,
+        };
         Self {
             boot: acks.boot,
             seq: acks.seq,
