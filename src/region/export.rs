@@ -15,6 +15,7 @@ use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::split_message;
 
 use super::frame::{Frame, Frames, KIND_LIMITED_VALUE, Records};
+use super::shared_state;
 use super::values::{Exported, ValueExporter};
 use super::{CarriedNamespaces, has_value, is_invalidation};
 use crate::bugs::{Bug, Bugs};
@@ -48,6 +49,8 @@ const CHECKPOINT_DELAY_PER_BYTE: Duration = Duration::from_micros(100);
 /// The time between checkpoints on an idle link. A gateway that started after a cursor was issued
 /// cannot know which writers came and went in between, so cursors must stay recent.
 const CHECKPOINT_IDLE_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of peers whose first gateway record an export remembers. It then starts afresh.
+const GATEWAYS_MAX: usize = 256;
 
 /// Accumulates records for one [`Frame::Records`].
 #[derive(Default)]
@@ -174,6 +177,8 @@ pub(crate) struct Exporter {
     has_traffic: bool,
     checkpoint_at: Option<Duration>,
     checkpoint_bytes: u32,
+    /// The streams that have written the state of this region's gateways during this export.
+    gateways: BTreeSet<(u64, u64)>,
     /// The number of bytes sent since the last checkpoint.
     bytes_sent: usize,
     /// Frames that wait for earlier records to be sent, each with the value that
@@ -212,6 +217,7 @@ impl Exporter {
             has_traffic: true,
             checkpoint_at: None,
             checkpoint_bytes: 0,
+            gateways: BTreeSet::new(),
             bytes_sent: 0,
             barriers: VecDeque::new(),
             destination,
@@ -309,6 +315,7 @@ impl Exporter {
     ) -> io::Result<()> {
         let to_flush = match part {
             Chunk::Batch(batch, start) => {
+                self.note_gateway(batch);
                 return self.encode_batch(carried, (batch, *start), builder, out);
             }
             Chunk::Missing => carried.all_names(),
@@ -423,6 +430,19 @@ impl Exporter {
         let regions = residency(&self.replicas, namespace).filter(|_| carried.contains(namespace));
         if regions.is_some_and(|regions| regions.contains(self.destination.as_str())) {
             self.missing_values.insert(Arc::clone(namespace));
+        }
+    }
+
+    /// Makes a checkpoint due at a gateway's first record. That gateway can take over without a
+    /// flush only from a cursor that covers one of its records.
+    fn note_gateway(&mut self, batch: &AppliedBatch) {
+        if self.gateways.len() == GATEWAYS_MAX {
+            self.gateways.clear();
+        }
+        if batch.runs.iter().any(|run| &*run.namespace == shared_state::NAMESPACE)
+            && self.gateways.insert((batch.peer, batch.boot))
+        {
+            self.checkpoint_at = None;
         }
     }
 
