@@ -243,7 +243,8 @@ pub struct Flush {
     pub reason: FlushReason,
     /// The shards to invalidate in this part.
     pub now: Touched,
-    /// The shards that all parts of this flush invalidate together.
+    /// In the last part, the shards that all parts invalidate together. A flush can cover several
+    /// lost ranges, and an earlier part has only the shards of the range in its `reason`.
     pub whole: Touched,
     /// Whether this is the last part. A flush is counted when it ends.
     pub ends: bool,

@@ -16,6 +16,8 @@ pub(crate) struct Departed {
     pub(crate) closed: Option<Seq>,
     /// Whether the origin itself announced that number.
     pub(crate) has_farewell: bool,
+    /// Whether another process has taken the origin's address.
+    pub(crate) is_replaced: bool,
 }
 
 impl Horizon {
@@ -26,13 +28,17 @@ impl Horizon {
             absence: proofs.absence(now),
             closed: proofs.closed,
             has_farewell: proofs.has_farewell,
+            is_replaced: proofs.is_replaced(),
         })
     }
 
     /// Returns the absent origins that the watermark excludes or waits for, with their absence.
     pub(crate) fn absent(&self, now: Instant) -> impl Iterator<Item = (Origin, Duration)> {
         let absent = self.tracked.iter().filter(move |(_, it)| {
-            !it.live && it.closed.is_none() && (it.counted || it.is_live_or_may_return(now))
+            !it.live
+                && it.closed.is_none()
+                && !it.is_replaced()
+                && (it.counted || it.is_live_or_may_return(now))
         });
         absent.map(move |(&origin, proofs)| (origin, proofs.absence(now)))
     }
@@ -62,6 +68,21 @@ impl Horizon {
         if let Some(proofs) = self.tracked.get_mut(&origin).filter(|proofs| !proofs.live) {
             proofs.absent_before += absence.saturating_sub(proofs.absence(now));
         }
+    }
+
+    /// Excludes an ended stream whose origin has just reappeared as a member, until its next proof.
+    /// The usual cause is the outdated member list of a peer that was paused.
+    pub(crate) fn doubt_revival(&mut self, origin: Origin, now: Instant) {
+        let proofs = self.tracked.get_mut(&origin);
+        if let Some(proofs) = proofs.filter(|it| it.revived.is_some_and(|(_, at)| at == now)) {
+            (proofs.counted, proofs.proven) = (false, None);
+        }
+    }
+
+    /// Suspends the watermark until `until`, while a flush is pending for streams that it does not
+    /// know. A later call replaces that time.
+    pub(crate) const fn suspend(&mut self, until: Instant) {
+        self.recomputed_at = until;
     }
 
     /// Stops listing a retired stream. A strict watermark presumes nothing, and keeps waiting.

@@ -23,6 +23,7 @@ mod links;
 mod loss;
 mod proofs;
 mod queries;
+mod replaced;
 mod reply;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -241,10 +242,10 @@ impl Horizon {
         self.tracked.get(&origin).map_or(self.view.excluded > 0 && !has_ended, is_excluded)
     }
 
-    /// Returns `true` if this stream is known and has not been closed.
+    /// Returns `true` if this stream is known and not closed, and its origin is not replaced.
     #[must_use]
     pub fn is_open(&self, origin: Origin) -> bool {
-        self.tracked.get(&origin).is_some_and(|proofs| proofs.closed.is_none())
+        self.tracked.get(&origin).is_some_and(|it| it.closed.is_none() && !it.is_replaced())
     }
 
     // Members.
@@ -645,7 +646,7 @@ impl Horizon {
                     proofs.closed = proofs.closed.max(Some(head));
                 }
             }
-            if proofs.is_done(applied) {
+            if proofs.is_done(applied) || proofs.is_replaced() {
                 continue;
             }
             if policy == Policy::Available && !proofs.live && proofs.absence(now) >= grace {

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::replaced::Tenancy;
 use crate::id::Seq;
 use crate::limits::{LOST_MEMBER_AGE, PROOFS_WAITING_MAX};
 use crate::time::Instant;
@@ -44,6 +45,7 @@ pub(super) struct StreamProofs {
     pub(super) is_listed: bool,
     /// When a newer generation of the origin became known.
     pub(super) superseded_since: Option<Instant>,
+    pub(super) tenancy: Tenancy,
 }
 
 impl StreamProofs {
@@ -69,6 +71,7 @@ impl StreamProofs {
             has_farewell: false,
             is_listed: true,
             superseded_since: None,
+            tenancy: Tenancy::UNKNOWN,
         }
     }
 

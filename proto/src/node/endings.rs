@@ -33,10 +33,10 @@ impl Node {
     /// applied.
     pub(super) fn review_endings(&mut self, now: Now) {
         for range in self.streams.take_lost() {
-            self.flush_everything(FlushReason::Gone(range), now);
+            self.flush_everything(FlushReason::Gone(range));
         }
         if now.at >= self.driven_at + AWAY_MAX {
-            self.flush_for_forgotten(FlushReason::Away, now);
+            self.flush_for_forgotten(now);
         }
         self.driven_at = now.at;
         let (own, live) = (self.streams.own().peer, self.spread.members());
@@ -73,7 +73,7 @@ impl Node {
     pub(super) fn on_member_returned(&mut self, peer: PeerId, now: Now) {
         let down_since = self.repair.endings.found(peer);
         if down_since.is_some_and(|since| now.at >= since + AWAY_MAX) {
-            self.flush_for_forgotten(FlushReason::Away, now);
+            self.flush_for_forgotten(now);
         }
     }
 

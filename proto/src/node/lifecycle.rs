@@ -20,9 +20,12 @@ use crate::time::{Instant, Now};
 
 /// How long a joining peer waits for an established member before it accepts heads from another
 /// joining peer.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between a joining peer's requests for heads.
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The first interval after a response from another joining peer, which may join at any moment. A
+/// founder waits as long, so that it hears of the members which that peer has met.
+const JOIN_RETRY_MIN: Duration = Duration::from_millis(10);
 /// The number of incomplete responses after which a peer joins anyway. Their contents add up, and a
 /// stream that is in none of them costs a pull or a flush.
 const JOIN_RESPONSES_MAX: u32 = 4;
@@ -121,11 +124,12 @@ impl Lifecycle {
 impl Node {
     /// Handles the discovery of a live member while joining. The first one blocks publishing,
     /// unless the local stream already has records.
-    pub(super) fn on_member_while_joining(&mut self, now: Now) {
+    pub(super) fn on_member_while_joining(&mut self, now: Now, expected_others: bool) {
         let is_new = self.streams.own_head().head.0 == 0 && !self.spread.is_gathering();
         if let Some(joining) = self.lifecycle.joining()
             && joining.since.is_none()
         {
+            self.founding.on_first_member(now.at, expected_others);
             *joining = Joining::new(Some(now.at), now.at);
             if let Lifecycle::Joining { blocked_until, .. } = &mut self.lifecycle {
                 *blocked_until = is_new.then_some(now.at + INTRODUCTION_PATIENCE);
@@ -149,11 +153,14 @@ impl Node {
     /// Completes joining after receiving all of a member's heads.
     ///
     /// Heads from another joining peer may be incomplete, so they are accepted only after
-    /// [`JOIN_TIMEOUT`].
+    /// [`JOIN_TIMEOUT`], unless this peer founds the mesh.
     fn finish_joining(&mut self, now: Now, from_joiner: bool) {
+        let wait = if self.is_founder(now) { JOIN_RETRY_MIN } else { JOIN_TIMEOUT };
         let Some(joining) = self.lifecycle.joining() else { return };
-        let within_timeout = joining.since.is_none_or(|since| now.at < since + JOIN_TIMEOUT);
-        if from_joiner && within_timeout {
+        let elapsed = joining.since.map_or(Duration::ZERO, |since| now.at.saturating_since(since));
+        if from_joiner && elapsed < wait {
+            joining.retry_at = joining.retry_at.min(now.at + elapsed.max(JOIN_RETRY_MIN));
+            (joining.responses, joining.end) = (0, None);
             return;
         }
         match &mut self.lifecycle {
@@ -166,7 +173,7 @@ impl Node {
         }
         self.introduction.start(now.at);
         if self.streams.finish_joining() {
-            self.flush_everything(FlushReason::Joined, now);
+            self.flush_everything(FlushReason::Joined);
         }
     }
 

@@ -3,7 +3,7 @@
 use super::Node;
 use crate::event::Output;
 use crate::limits::DIRECT_RECEIVERS_MAX;
-use crate::member::{Identity, MemberEvent};
+use crate::member::{Identity, MemberEvent, Target};
 use crate::time::{Instant, Now};
 
 impl Node {
@@ -17,7 +17,12 @@ impl Node {
     /// Queues the membership's outgoing messages and handles its events.
     pub(super) fn drain_members(&mut self, now: Now) {
         while let Some(transmit) = self.membership.poll_transmit() {
-            self.control.member(self.routes.redirect(transmit));
+            let transmit = self.routes.redirect(transmit);
+            // A member that got only the notification would wait for the stream as after a crash.
+            if let (true, Target::Addr(addr)) = (self.lifecycle.has_left(), transmit.to) {
+                self.control.farewell(addr, self.streams.own_head().head);
+            }
+            self.control.member(transmit);
         }
         while let Some(event) = self.membership.poll_event() {
             self.on_member_event(&event, now);
@@ -72,13 +77,16 @@ impl Node {
     /// querying every member at once.
     fn on_member_up(&mut self, identity: &Identity, now: Now) {
         self.futile_hellos.forget(identity.peer());
+        let expected_others = self.expects_others();
         // The watermark reads the stream's marker, which reopening removes.
         self.track_member(identity.origin(), now);
+        self.horizon.set_address(identity.origin(), identity.addr, now.at);
+        self.horizon.doubt_revival(identity.origin(), now.at);
         self.streams.reopen(identity.origin(), now.at);
         let addr = self.route_to(identity);
         self.spread.add(identity.peer(), addr, now.at, &mut self.rng);
         if !self.streams.joined() {
-            self.on_member_while_joining(now);
+            self.on_member_while_joining(now, expected_others);
         } else if self.spread.members().len() <= DIRECT_RECEIVERS_MAX {
             if self.config.bugs().digests_off {
                 return;

@@ -29,6 +29,7 @@ mod challenge;
 mod control;
 mod corruption;
 mod endings;
+mod founding;
 mod generations;
 mod handover;
 mod history;
@@ -77,6 +78,7 @@ use crate::wire::section::SECTION_HEADER_BYTES;
 
 use self::addresses::Routes;
 use self::control::ControlQueue;
+use self::founding::Founding;
 use self::generations::PreviousStreams;
 use self::handover::Handover;
 use self::introduction::Introduction;
@@ -108,6 +110,7 @@ const CHECK_INTERVAL_PACKETS: u64 = 16;
 pub struct Node {
     config: NodeConfig,
     lifecycle: Lifecycle,
+    founding: Founding,
     introduction: Introduction,
     silent_at_join: Vec<PeerId>,
     handover: Handover,
@@ -194,6 +197,7 @@ impl Node {
         }
         let mut node = Self {
             lifecycle: Lifecycle::new(now.at),
+            founding: Founding::new(now.at),
             introduction: Introduction::Pending,
             silent_at_join: Vec::new(),
             handover: Handover::default(),
@@ -604,6 +608,7 @@ impl Node {
         }
         if !self.lifecycle.has_left() {
             self.drive_introduction(now);
+            self.review_replacements(now);
             self.drive_horizon(now);
         }
         self.finish_leaving(now);

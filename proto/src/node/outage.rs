@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use super::Node;
-use crate::event::FlushReason;
 use crate::limits::AWAY_MAX;
 use crate::time::{Instant, Now};
 
@@ -56,7 +55,7 @@ impl Node {
         }
         // No member was declared down here, so their return will not cause this flush.
         if gap >= AWAY_MAX {
-            self.flush_for_forgotten(FlushReason::Away, now);
+            self.flush_for_forgotten(now);
         }
         self.set_expired(now.at, false);
     }

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use super::Node;
+use super::{Node, RetirementBug};
 use crate::event::{Flush, FlushReason, Output};
 use crate::limits::{BATCH_BYTES_MAX, ENDED_AFTER, OUTPUT_BYTES_MAX, OUTPUTS_MAX, QUEUE_KEPT};
-use crate::repair::FlushPart;
+use crate::repair::{FLUSH_DELAY_MAX, FlushPart, Loss};
 use crate::shards::Touched;
 use crate::time::{Instant, Now};
 
@@ -16,8 +16,10 @@ pub(super) struct Outputs {
     bytes: usize,
     /// Whether the caches may not yet reflect an emitted record or flush.
     unapplied: bool,
-    /// When the last full flush happened, by reason.
-    flushed_at: [Option<Instant>; FlushReason::LABELS.len()],
+    /// Whether the pending flush must cover streams that other peers have forgotten.
+    is_away: bool,
+    /// When the last such flush happened.
+    away_at: Option<Instant>,
 }
 
 /// Returns the size of an output's variable-length payload, in bytes.
@@ -73,37 +75,72 @@ impl Node {
         self.outputs.push(Output::Flush(flush));
     }
 
-    pub(super) fn flush_everything(&mut self, reason: FlushReason, now: Now) {
-        self.outputs.flushed_at[reason.slot()] = Some(now.at);
+    pub(super) fn flush_everything(&mut self, reason: FlushReason) {
         let whole = Touched::everything();
         self.flush(Flush { reason, now: whole.clone(), whole, ends: true });
     }
 
-    /// Flushes everything because other peers have forgotten streams.
+    /// Schedules a full flush because other peers have forgotten streams.
     ///
     /// One flush covers all discoveries within [`ENDED_AFTER`], because a stream with newer records
     /// cannot have been forgotten.
-    pub(super) fn flush_for_forgotten(&mut self, reason: FlushReason, now: Now) {
-        let last = self.outputs.flushed_at[reason.slot()];
-        if last.is_none_or(|at| now.at >= at + ENDED_AFTER) {
-            self.flush_everything(reason, now);
+    pub(super) fn flush_for_forgotten(&mut self, now: Now) {
+        if self.outputs.away_at.is_none_or(|at| now.at >= at + ENDED_AFTER) {
+            self.outputs.is_away = true;
+            self.repair.defer_flush(None, now.at);
+            self.horizon.suspend(now.at + FLUSH_DELAY_MAX);
         }
     }
 
-    /// Emits the flush parts that are due, and abandons each lost range after its last part.
+    /// Emits the flush parts that are due. The last one waits until no further loss is expected.
     pub(super) fn flush_lost(&mut self, now: Now) {
         while let Some(part) = self.repair.next_flush(now.at, &mut self.rng) {
             let FlushPart { range, now: part, whole, ends } = part;
-            if whole.is_everything() && self.flush_retired(now, range) {
-                continue;
-            }
             if ends {
-                self.streams.give_up(range, &whole, now.at);
-                self.horizon.applied(range.origin);
+                self.repair.defer_flush(Some((range, whole.clone())), now.at);
             }
             let reason = FlushReason::gone(range, &whole);
-            self.flush(Flush { reason, now: part, whole, ends });
+            self.flush(Flush { reason, now: part, whole, ends: false });
         }
+        let is_leaving = !self.lifecycle.is_staying();
+        if let Some(losses) = self.repair.take_losses(&self.streams, is_leaving, now.at) {
+            self.end_flush(now, losses);
+        }
+    }
+
+    /// Abandons the lost ranges, and emits the last part of the flush that covers them all.
+    fn end_flush(&mut self, now: Now, mut losses: Vec<Loss>) {
+        let mut whole = self.abandon(now, &losses);
+        let probable = self.repair.probable_losses(&self.streams);
+        let part = self.abandon(now, &probable);
+        whole.merge(&part);
+        losses.extend(probable);
+        if whole.is_everything() && losses.iter().any(|(range, _)| self.is_retiring(range.origin)) {
+            self.skip_pending_streams(now);
+        }
+        let widest = losses.into_iter().min_by_key(|(_, touched)| !touched.is_everything());
+        if std::mem::take(&mut self.outputs.is_away) {
+            self.outputs.away_at = Some(now.at);
+            self.horizon.suspend(now.at);
+            self.flush_everything(FlushReason::Away);
+        } else if let Some((range, touched)) = widest {
+            if self.retirements.has_bug(RetirementBug::FlushesFirstLoss) {
+                whole = touched;
+            }
+            let reason = FlushReason::gone(range, &whole);
+            self.flush(Flush { reason, now: part, whole, ends: true });
+        }
+    }
+
+    /// Counts lost ranges as applied, and returns the shards to flush for them.
+    fn abandon(&mut self, now: Now, losses: &[Loss]) -> Touched {
+        let mut all = Touched::default();
+        for (range, touched) in losses {
+            self.streams.give_up(*range, touched, now.at);
+            self.horizon.applied(range.origin);
+            all.merge(touched);
+        }
+        all
     }
 }
 

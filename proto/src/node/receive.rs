@@ -358,7 +358,9 @@ impl Node {
                 forgotten.push(head.origin);
                 continue;
             }
-            if !self.is_trusted_about(now, &from, head.origin) {
+            if !self.is_trusted_about(now, &from, head.origin)
+                || self.is_early_retirement(head, flags)
+            {
                 continue;
             }
             if let Err(reason) = self.check_claim(now, &from, head.origin, head.head) {
@@ -466,6 +468,7 @@ impl Node {
                 self.observe_source(now, hello.from.peer(), from.addr);
             }
         }
+        self.founding.is_sought |= hello.kind == HelloKind::Request;
         let is_request = hello.kind == HelloKind::Request && !multicast;
         self.membership.handle_hello(now.at, hello, from.addr, multicast);
         let is_member = self.spread.addr_of(from.origin.peer).is_some();

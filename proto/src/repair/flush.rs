@@ -41,6 +41,8 @@ struct ActiveFlush {
 #[derive(Debug, Default)]
 pub(super) struct Flushes {
     active: BTreeMap<Origin, ActiveFlush>,
+    /// Whether a range has only one part, because it joins a flush that has been staggered.
+    pub(super) is_immediate: bool,
 }
 
 /// Returns the shards of one part. Taking every sixteenth shard spreads each part evenly over the
@@ -66,7 +68,7 @@ impl Flushes {
         for index in (1..parts.len()).rev() {
             parts.swap(index, rng.below(index + 1));
         }
-        let parts = parts.into();
+        let parts = if self.is_immediate { [affected.clone()].into() } else { parts.into() };
         self.active.insert(range.origin, ActiveFlush { range, affected, parts, due: now });
     }
 

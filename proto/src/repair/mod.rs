@@ -12,6 +12,7 @@
 mod digest;
 mod endings;
 mod flush;
+mod losses;
 mod suppression;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,8 @@ pub use self::flush::FlushPart;
 pub use self::suppression::{Serve, Suppression};
 
 use self::flush::Flushes;
+use self::losses::Losses;
+pub(crate) use self::losses::{FLUSH_DELAY_MAX, Loss};
 
 /// Retry delay for a gap while there is no live peer to ask.
 const NO_PEERS_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -169,6 +172,7 @@ pub struct Repair {
     pub endings: EndingReports,
     gaps: BTreeMap<Origin, GapRepair>,
     flushes: Flushes,
+    losses: Losses,
     next_nonce: u64,
     round_trips: BTreeMap<PeerId, Duration>,
     /// Raises the timeout of every pull to this value.
@@ -246,7 +250,7 @@ impl Repair {
     /// Returns the number of streams under repair.
     #[must_use]
     pub fn open(&self) -> usize {
-        self.gaps.len()
+        self.gaps.len() + self.losses.origins().filter(|it| !self.gaps.contains_key(it)).count()
     }
 
     /// Returns the number of pulls sent.
@@ -275,7 +279,7 @@ impl Repair {
                 gap.due <= now && !flushes.is_active(**origin)
             };
             let (&origin, gap) = self.gaps.iter_mut().find(due)?;
-            let mut missing = streams.missing(origin, PULL_RANGES_MAX);
+            let mut missing = self.losses.missing(streams, origin, PULL_RANGES_MAX);
             if missing.is_empty() {
                 self.gaps.remove(&origin);
                 continue;
@@ -348,7 +352,7 @@ impl Repair {
         self.measured(from, now.saturating_since(sent_at));
         let Some(gap) = self.gaps.get_mut(&origin) else { return };
         gap.in_flight = None;
-        let Some(&(lowest, _)) = streams.missing(origin, 1).first() else {
+        let Some(&(lowest, _)) = self.losses.missing(streams, origin, 1).first() else {
             self.gaps.remove(&origin);
             return;
         };
@@ -360,6 +364,9 @@ impl Repair {
         };
         let (gone, absent) = (covered_end(&response.gone), covered_end(&response.absent));
         let progress = gap.made_progress(origin, streams);
+        if progress {
+            self.losses.progress_at = now;
+        }
         if (gone.is_none() && absent.is_none()) || progress {
             // The response was partial or partly lost. Retry, immediately if it made progress.
             gap.tries = if progress { 0 } else { gap.tries + 1 };
@@ -402,7 +409,7 @@ impl Repair {
     pub fn poll_timeout(&self) -> Option<Instant> {
         let gaps = self.gaps.iter().filter(|(origin, _)| !self.flushes.is_active(**origin));
         let pull = gaps.map(|(_, gap)| gap.due).min();
-        [pull, self.flushes.poll_timeout()].into_iter().flatten().min()
+        [pull, self.flushes.poll_timeout(), self.losses.poll_timeout()].into_iter().flatten().min()
     }
 
     /// Checks the internal invariants, and panics if one is violated.

@@ -81,6 +81,13 @@ impl Streams {
         is_untracked
     }
 
+    /// Stops tracking a stream that a joining peer heard of before its marker, which ends at `last`.
+    pub(crate) fn yield_to_marker(&mut self, origin: Origin, last: Seq) {
+        if origin != self.own && self.marks(origin).1 <= last {
+            self.untrack(origin);
+        }
+    }
+
     /// Retires a stream that is fully applied, and keeps the last `markers_max` such markers.
     pub(crate) fn retire(
         &mut self,

@@ -396,8 +396,19 @@ impl Streams {
     /// Returns up to `limit` missing ranges of a stream, in ascending order.
     #[must_use]
     pub fn missing(&self, origin: Origin, limit: usize) -> Vec<(Seq, Seq)> {
+        self.missing_after(origin, Seq(0), limit)
+    }
+
+    /// Like [`missing`](Self::missing), for the records above `after`.
+    pub(crate) fn missing_after(
+        &self,
+        origin: Origin,
+        after: Seq,
+        limit: usize,
+    ) -> Vec<(Seq, Seq)> {
         self.streams.get(&origin).map_or_else(Vec::new, |stream| {
-            stream.missing().take(limit).map(|(lo, hi)| (Seq(lo), Seq(hi))).collect()
+            let gaps = stream.missing().filter(|&(_, hi)| hi > after.0).take(limit);
+            gaps.map(|(lo, hi)| (Seq(lo).max(after.next()), Seq(hi))).collect()
         })
     }
 
@@ -548,7 +559,7 @@ impl Streams {
 
     fn head_of(&self, origin: Origin, stream: &Stream) -> Head {
         // A floor above the head makes a joining peer adopt the stream instead of replaying it.
-        let is_history = stream.is_history || origin.is_retirement();
+        let is_history = stream.is_history || origin.is_retirement() && stream.applied > 0;
         let floor = if is_history { stream.head + 1 } else { self.log.floor(origin) };
         Head { origin, head: Seq(stream.head), floor: Seq(floor) }
     }

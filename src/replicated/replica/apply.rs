@@ -379,9 +379,6 @@ impl Replica {
 
     /// Handles a flush, which means that records were or may have been lost.
     pub(in crate::replicated) fn handle_flush(&mut self, flush: &Flush, now: Instant) {
-        if !flush.ends {
-            return;
-        }
         let name = self.shared.name.as_str();
         let is_affected = !flush.whole.everywhere().is_empty()
             || flush.whole.within().any(|(touched, _)| touched.as_str() == name);
@@ -389,6 +386,9 @@ impl Replica {
             && !is_affected
         {
             self.context.insert_unrelated((lost.origin, lost.lo.0, lost.hi.0));
+            return;
+        }
+        if !flush.ends {
             return;
         }
         if let FlushReason::GoneShards(lost)

@@ -42,7 +42,9 @@ impl Checker {
             });
         }
         if flush.ends {
-            self.flushing.retain(|other| *other != current);
+            // The last part ends the flushes of all lost ranges.
+            let is_join = flush.reason == FlushReason::Joined;
+            self.flushing.retain(|other| *other != current && (other.0 != peer || is_join));
             self.flushes[usize::from(flush.reason != FlushReason::Joined)] += 1;
         }
     }

@@ -202,3 +202,41 @@ fn unresolved_seed_gives_no_horizon() {
         assert_eq!(mesh.horizon().age, None, "{seed}");
     }
 }
+
+#[test]
+fn second_peer_joins_as_fast_as_the_third() {
+    let both = ["a:7946", "b:7946"];
+    for seed in sweep(0..2) {
+        for (seeds, head_start) in [(&both[..0], SECOND / 100), (&both[..], 2 * SECOND)] {
+            let Fleet { mut sim, key, .. } = Fleet::new(seed);
+            let named =
+                |name| key.iter().cloned().fold(Mesh::builder("shop").name(name), MeshBuilder::key);
+            sim.start_mesh(named("a").seeds(seeds.iter().copied()));
+            sim.run_for(head_start);
+            let times = ["b", "c"].map(|name| {
+                let (started_at, peer) = (sim.now(), sim.start_mesh(named(name).seeds(both)));
+                let mesh = sim.mesh(peer);
+                assert!(sim.block_on(mesh.ready()));
+                sim.block_on(users(&mesh).invalidate("ann").acked_by_all()).unwrap();
+                sim.now() - started_at
+            });
+            assert!(times[0] <= times[1] + SECOND / 20, "seed {seed}, {seeds:?}: {times:?}");
+        }
+    }
+}
+
+#[test]
+fn restarted_seed_founds_no_second_mesh_with_a_new_peer() {
+    for seed in sweep(0..2) {
+        for head_start in [Duration::ZERO, 2 * SECOND] {
+            let mut fleet = Fleet::settled(seed, 3);
+            fleet.sim.leave(PeerAt(0));
+            fleet.caches.remove(0);
+            fleet.sim.run_for(5 * SECOND);
+            let mesh = fleet.start();
+            fleet.sim.run_for(head_start);
+            fleet.sim.start_mesh(fleet.key.iter().cloned().fold(builder(0), MeshBuilder::key));
+            assert_eq!(fleet.write_when_ready(&[mesh]), (0, 0), "seed {seed}, {head_start:?}");
+        }
+    }
+}

@@ -1,6 +1,7 @@
 //! Simulator tests: fixed seeds pass and replay exactly. `weft-sim plants` checks that injected
 //! bugs are detected.
 
+mod absences;
 mod ack_events;
 mod appended_snapshots;
 mod audit;
@@ -12,7 +13,11 @@ mod causal_losses;
 mod cut_links;
 mod deadlines;
 mod departed_writers;
+mod deployments;
 mod failure_detectors;
+mod fleet;
+#[cfg(feature = "regions")]
+mod gateway_failover;
 #[cfg(feature = "regions")]
 mod gateways;
 mod health;

@@ -2,7 +2,6 @@
 
 use super::{Applied, RetirementBug};
 use crate::error::DropReason;
-use crate::event::FlushReason;
 use crate::id::{Origin, PeerId, Seq};
 use crate::node::{Node, PacketSource};
 use crate::rng::mix;
@@ -115,20 +114,14 @@ impl Node {
         }
     }
 
-    /// Handles the loss of a range that has no summary, if it is or belongs to a retirement: one
-    /// full flush then covers all pending retirements. Returns `false` for any other range.
-    pub(in crate::node) fn flush_retired(&mut self, now: Now, range: StreamRange) -> bool {
+    /// Returns `true` if a stream is a retirement, or a pending one names it.
+    pub(in crate::node) fn is_retiring(&self, origin: Origin) -> bool {
         let mut named = self.retirements.pending.iter().flat_map(|(_, entries)| entries);
-        if !range.origin.is_retirement() && !named.any(|entry| entry.origin == range.origin) {
-            return false;
-        }
-        self.flush_everything(FlushReason::Gone(range), now);
-        self.skip_through(now, range.origin, range.hi.0);
-        self.skip_pending_streams(now);
-        true
+        origin.is_retirement() || named.any(|entry| entry.origin == origin)
     }
 
-    fn skip_pending_streams(&mut self, now: Now) {
+    /// Counts the streams of all pending retirements as applied, which needs a full flush.
+    pub(in crate::node) fn skip_pending_streams(&mut self, now: Now) {
         let named = self.retirements.pending.iter().flat_map(|(_, entries)| entries);
         // Pending retirements are then applied in order, which removes their streams.
         let named = named.filter(|entry| !self.retirements.is_pending(entry.origin));

@@ -12,6 +12,10 @@ pub enum RetirementBug {
     SkipsRecords,
     /// A joining peer restarts the timers of unreachable origins.
     RestartsTimers,
+    /// A peer closes the stream of an origin whose address another process has taken.
+    ClosesReplaced,
+    /// A flush for several lost ranges invalidates only the shards of the first.
+    FlushesFirstLoss,
 }
 
 impl RetirementBug {

@@ -9,10 +9,10 @@ use super::RetirementBug;
 use super::apply::head_at;
 use crate::error::DropReason;
 use crate::id::{Origin, Seq};
-use crate::limits::{LISTED_MAX, LOST_MEMBER_AGE, MARKERS_COPIED_MAX};
+use crate::limits::{DIRECT_RECEIVERS_MAX, LISTED_MAX, LOST_MEMBER_AGE, MARKERS_COPIED_MAX};
 use crate::node::{Node, PacketSource};
 use crate::time::Now;
-use crate::wire::section::{Departure, Subject};
+use crate::wire::section::{Departure, Head, Heads, Subject};
 
 impl Node {
     /// Sends a joining peer the markers and absences that it would otherwise take for news, and
@@ -24,8 +24,9 @@ impl Node {
         for departed in self.horizon.departed(self.origin(), now.at).take(LISTED_MAX) {
             let entry = |number| Departure { origin: departed.origin, number, is_presumed: false };
             forgotten.extend(self.streams.forgotten(departed.origin).map(|last| entry(last.0)));
-            if let (None, seconds @ 1..) = (departed.closed, departed.absence.as_secs()) {
-                absent.push(entry(seconds));
+            let seconds = departed.absence.as_secs();
+            if departed.closed.is_none() && (seconds > 0 || departed.is_replaced) {
+                absent.push(Departure { is_presumed: departed.is_replaced, ..entry(seconds) });
             }
             if let Some(last) = departed.closed.filter(|_| !departed.origin.is_retirement()) {
                 closed.push(Departure { is_presumed: !departed.has_farewell, ..entry(last.0) });
@@ -34,6 +35,22 @@ impl Node {
         self.control.departures(to, Subject::Forgotten, &forgotten);
         self.control.departures(to, Subject::Absent, &absent);
         self.control.departures(to, Subject::Closed, &closed);
+    }
+
+    /// Stops waiting for the origins whose addresses other processes have taken, and tells the
+    /// members that are too new to notice.
+    pub(in crate::node) fn review_replacements(&mut self, now: Now) {
+        for origin in self.horizon.find_replaced(&self.streams, now.at) {
+            self.horizon.set_replaced(origin, now.at);
+            if self.retirements.has_bug(RetirementBug::ClosesReplaced) {
+                self.horizon.close(origin, self.streams.position(origin));
+            }
+            let entry = Departure { origin, number: 0, is_presumed: true };
+            let members = self.horizon.members_after(origin).take(DIRECT_RECEIVERS_MAX);
+            for addr in members.filter_map(|peer| self.spread.addr_of(peer)) {
+                self.control.departures(addr, Subject::Absent, &[entry]);
+            }
+        }
     }
 
     /// Sends the markers of those streams that are retired.
@@ -45,11 +62,26 @@ impl Node {
         self.control.departures(to, Subject::Retired, &entries);
     }
 
+    /// Returns `true` for the head of a retirement that reaches a joining peer without the markers
+    /// of its streams. Adopting it would leave those listed, so the peer pulls it after joining.
+    pub(in crate::node) fn is_early_retirement(&self, head: Head, flags: u8) -> bool {
+        let has_markers = flags & (Heads::ALL | Heads::CONTINUED) != 0 && head.floor > head.head;
+        head.origin.is_retirement() && !self.streams.pulls_from_start() && !has_markers
+    }
+
     /// Adopts markers. The flush that completes joining covers their records.
     pub(super) fn copy_markers(&mut self, now: Now, subject: Subject, entries: &[Departure]) {
         for &Departure { origin, number, is_presumed } in entries {
-            if self.is_live_origin(origin) || !self.streams.copy_marker(origin, Seq(number), now.at)
+            if self.is_live_origin(origin) {
+                continue;
+            }
+            // Joiners would otherwise pass the stream on until no peer has its marker. The driver
+            // looks up the streams of its outputs, and only ordinary streams have any.
+            if subject == Subject::Retired && (origin.is_retirement() || self.outputs.are_applied())
             {
+                self.streams.yield_to_marker(origin, Seq(number));
+            }
+            if !self.streams.copy_marker(origin, Seq(number), now.at) {
                 continue;
             }
             if subject == Subject::Retired {
@@ -73,6 +105,9 @@ impl Node {
         for entry in entries.iter().filter(|entry| !self.streams.is_retired(entry.origin)) {
             let absence = Duration::from_secs(entry.number).min(LOST_MEMBER_AGE);
             self.horizon.learn_absence(entry.origin, absence, now.at);
+            if entry.is_presumed && entry.origin != self.streams.own() {
+                self.horizon.set_replaced(entry.origin, now.at);
+            }
         }
     }
 

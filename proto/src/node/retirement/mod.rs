@@ -95,7 +95,7 @@ impl Default for RetirementConfig {
 }
 
 impl Retirements {
-    fn has_bug(&self, bug: RetirementBug) -> bool {
+    pub(super) fn has_bug(&self, bug: RetirementBug) -> bool {
         bug.is(self.config.bug)
     }
 

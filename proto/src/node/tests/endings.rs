@@ -146,10 +146,11 @@ fn partition_of_half_a_day_causes_flush() {
     for (away, flushed) in [(AWAY_MAX / 2, 0), (AWAY_MAX + 60 * SECOND, 1)] {
         let mut net = joined_mesh(43, 2);
         net.set_partition(&[0], &[1], true);
+        publish(&mut net, 0, 100 * flushed as u64);
         net.run_for(away);
         net.set_partition(&[0], &[1], false);
         net.wait_until("members agree", 60 * SECOND, Net::all_agree_on_members);
-        net.run_for(SECOND);
+        net.run_for(3 * SECOND);
         for at in 0..2 {
             assert_eq!(net.peer(at).flushes, vec![FlushReason::Away; flushed]);
         }

@@ -375,3 +375,31 @@ fn joiner_replays_a_live_stream_only_if_its_records_are_small() {
         assert_eq!((peer.applied.is_empty(), peer.flushes.len()), expected, "{len} bytes");
     }
 }
+
+#[test]
+fn short_lived_joiners_flush_once_although_the_tables_are_full() {
+    let mut failures = Vec::new();
+    for seed in long_sweep(0..1, 0..8) {
+        let mut fleet = Fleet::new(seed, |it| (it.retirements_max, it.markers_max) = (3, 48));
+        // Sections overtake each other, as between the processes of a busy host.
+        fleet.net.links.jitter = Duration::from_millis(20);
+        for _ in 0..200 {
+            let seeds = Vec::from_iter(fleet.net.live().map(addr));
+            let (joiner, now) = (fleet.start(0, |_| {}), fleet.net.now());
+            fleet.net.node(joiner).set_seeds(now, seeds);
+            fleet.net.drive(joiner);
+            fleet.net.wait_until("joined", 5 * SECOND, |net| net.peer(joiner).node.joined());
+            publish(&mut fleet.net, joiner, 1);
+            let mut flushes = fleet.net.live().flat_map(|it| fleet.net.peer(it).flushes.clone());
+            if let Some(flush) = flushes.find(|it| *it != FlushReason::Joined) {
+                failures.push((seed, joiner, flush));
+                break;
+            }
+            drop(flushes);
+            if joiner >= 7 {
+                fleet.leave(joiner - 4);
+            }
+        }
+    }
+    assert_eq!(failures, []);
+}
