@@ -30,6 +30,9 @@ const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 const UNREACHABLE_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 /// The interval at which the election is re-evaluated.
 const ELECTION_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a gateway waits for the links of others before a region's first import. Two that
+/// connect together would otherwise both flush, and overwrite each other's checkpoints.
+const FIRST_IMPORT_DELAY: Duration = Duration::from_millis(50);
 
 impl Inner {
     /// Warns of gateways that carry other namespaces, once for each change in that list.
@@ -73,6 +76,9 @@ impl Inner {
                 }
                 let set = shared.set_links(&current.0, &current.1).await;
                 (published, published_at) = (set.is_ok().then_some(current), runtime.now());
+                if connected.iter().any(|region| shared.checkpoint(region).is_empty()) {
+                    runtime.sleep(FIRST_IMPORT_DELAY).await;
+                }
             }
             self.mesh.refresh_older(ELECTION_INTERVAL / 2).await;
             self.warn_if_mismatched(&mut last_mismatched);
