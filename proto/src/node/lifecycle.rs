@@ -159,7 +159,8 @@ impl Node {
         let Some(joining) = self.lifecycle.joining() else { return };
         let elapsed = joining.since.map_or(Duration::ZERO, |since| now.at.saturating_since(since));
         if from_joiner && elapsed < wait {
-            joining.retry_at = joining.retry_at.min(now.at + elapsed.max(JOIN_RETRY_MIN));
+            let delay = elapsed.max(JOIN_RETRY_MIN).min(wait - elapsed);
+            joining.retry_at = joining.retry_at.min(now.at + delay);
             (joining.responses, joining.end) = (0, None);
             return;
         }

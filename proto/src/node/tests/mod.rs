@@ -32,6 +32,9 @@ const SECOND: Duration = Duration::from_secs(1);
 fn joined_mesh(seed: u64, n: usize) -> Net {
     let mut net = Net::with_peers(seed, n);
     wait_until_joined(&mut net);
+    net.wait_until("all may publish", 5 * SECOND, |net| {
+        net.live().all(|index| net.peer(index).node.has_room())
+    });
     net
 }
 
