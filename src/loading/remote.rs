@@ -202,7 +202,7 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
             let max_cached_age =
                 match (demand, shared.store.peek(hash, key, |it| it.age()).flatten()) {
                     (Demand::Newer, None) => UNLIMITED,
-                    // The other peer's copy may be only slightly younger, and due for a refresh too.
+                    // The other peer's copy may be barely younger, and due for a refresh too.
                     (Demand::Newer, Some(age)) => nanos(age / 2),
                     (Demand::Retry, None) => RETRY,
                     (Demand::Retry | Demand::Reload, _) => 0,

@@ -60,8 +60,8 @@ fn rank(peer: PeerId, part: usize) -> u64 {
     mix(peer.0 ^ mix(part as u64 + 1))
 }
 
-/// Returns a part's aggregators and its *standby*, the member that ranks next. Returns none if every
-/// peer queries every other anyway.
+/// Returns a part's aggregators and its *standby*, the member that ranks next. Returns none if
+/// every peer queries every other anyway.
 pub(super) fn helpers(
     part: usize,
     pair: [PeerId; 2],

@@ -1,9 +1,9 @@
 //! Obtains proofs through a third peer when a member does not answer (W-64).
 //!
 //! A peer whose aggregator is silent asks the other one. An aggregator that misses an origin asks
-//! its *helpers*, the other aggregator and the standby, for its own part. A reply has one age for the
-//! whole part, so a helper must not pass on what it has from the requester. It queries every origin
-//! of the part, and a second request collects the result.
+//! its *helpers*, the other aggregator and the standby, for its own part. A reply has one age for
+//! the whole part, so a helper must not pass on what it has from the requester. It queries every
+//! origin of the part, and a second request collects the result.
 //!
 //! All of these are ordinary queries, so they affect freshness but never correctness.
 
@@ -94,7 +94,7 @@ impl Horizon {
         pair.iter().find(|&&peer| peer != silent && peer != own).map(|&peer| (peer, wanted))
     }
 
-    /// Returns the requests for the parts that this peer aggregates and that have an overdue origin.
+    /// Returns the requests for the parts that this peer aggregates, if an origin is overdue.
     fn requests_for_help(&self, own: PeerId, overdue: &[PeerId]) -> Vec<(PeerId, u32)> {
         let mut requests = Vec::new();
         for (part, pair) in self.aggregators.iter().enumerate() {

@@ -1,7 +1,7 @@
 //! Tracks the members that leave freshness queries unanswered, and tells a cut link from a failure.
 //!
-//! A proof of a stream stems from a reply of its origin. If proofs keep arriving through other peers
-//! while the origin does not answer this one, the origin is running and the link is at fault.
+//! A proof of a stream stems from a reply of its origin. If proofs keep arriving through other
+//! peers while the origin does not answer this one, the origin is running and the link is at fault.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use super::Node;
 use super::introduction::Introduction;
 
 impl Node {
-    /// Injects a bug: when asked to forward proofs, this peer does not wait for the origins' replies.
+    /// Injects a bug: this peer forwards proofs without waiting for the origins' replies.
     #[doc(hidden)]
     pub const fn vouch_early(&mut self) {
         self.horizon.vouch_early();

@@ -91,8 +91,8 @@ impl Repair {
         })
     }
 
-    /// Returns the gaps that some peer has evicted, but that still lack witnesses. A departed origin
-    /// that this peer takes for live is one cause. Each would soon need a flush of its own.
+    /// Returns the gaps that some peer has evicted, but that still lack witnesses. A departed
+    /// origin that this peer takes for live is one cause. Each would soon need a flush of its own.
     pub(crate) fn probable_losses(&self, streams: &Streams) -> Vec<Loss> {
         let evicted = self.gaps.iter().filter(|(origin, gap)| {
             !gap.gone.is_empty() && streams.position(**origin).next().0 == gap.lowest

@@ -81,7 +81,7 @@ impl Streams {
         is_untracked
     }
 
-    /// Stops tracking a stream that a joining peer heard of before its marker, which ends at `last`.
+    /// Stops tracking a stream that a joining peer heard of before its marker at `last`.
     pub(crate) fn yield_to_marker(&mut self, origin: Origin, last: Seq) {
         if origin != self.own && self.marks(origin).1 <= last {
             self.untrack(origin);

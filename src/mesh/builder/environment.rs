@@ -11,7 +11,7 @@ use crate::setting::{path, secret, value};
 use crate::types::Scope;
 
 impl MeshBuilder {
-    /// Applies the `WEFT_*` environment variables, which the agent and the Python package also read.
+    /// Applies the `WEFT_*` environment variables, which the agent and Python also read.
     ///
     /// Without any, the peer listens on loopback and joins the other copies on its host. On several
     /// hosts, set `WEFT_SEED` and `WEFT_KEY_FILE`:
@@ -145,8 +145,8 @@ pub(super) fn name_variable(error: StartError) -> StartError {
         StartError::Insecure(_) | StartError::InsecureBroker(_) => (
             "WEFT_KEY_FILE",
             "it is not set, and a mesh of several hosts needs a key: run `(umask 077; openssl rand \
-             -hex 32 > weft.key)` and copy that file to each host, or set WEFT_INSECURE=true if the \
-             network is trusted"
+             -hex 32 > weft.key)` and copy that file to each host, or set WEFT_INSECURE=true if \
+             the network is trusted"
                 .to_owned(),
         ),
         StartError::Bind(BindError::InUse { .. }) => (
