@@ -83,6 +83,9 @@ impl Node {
         self.horizon.set_address(identity.origin(), identity.addr, now.at);
         self.horizon.doubt_revival(identity.origin(), now.at);
         self.streams.reopen(identity.origin(), now.at);
+        if self.spread.members().is_empty() {
+            self.repair.on_first_member(now.at);
+        }
         let addr = self.route_to(identity);
         self.spread.add(identity.peer(), addr, now.at, &mut self.rng);
         if !self.streams.joined() {

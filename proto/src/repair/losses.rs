@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Repair;
+use super::{GapRepair, Repair};
 use crate::id::{Origin, Seq};
 use crate::shards::Touched;
 use crate::stream::Streams;
@@ -80,10 +80,15 @@ impl Repair {
         let (first, latest) = self.losses.found?;
         self.losses.review_at = now + REVIEW_INTERVAL;
         let losses = &self.losses;
+        let is_decided = |(&origin, gap): (&Origin, &GapRepair)| {
+            let probable = gap.probable_loss(origin, streams).map(|(range, _)| range.hi);
+            let lost = probable.max(losses.ends.get(&origin).copied()).unwrap_or_default();
+            streams.missing_after(origin, lost, 1).is_empty()
+        };
         let is_settled = now >= latest + SETTLE_TIME
             && self.flushes.poll_timeout().is_none()
             && (now >= latest.max(losses.progress_at) + STALL_TIME
-                || self.gaps.keys().all(|&origin| losses.missing(streams, origin, 1).is_empty()));
+                || self.gaps.iter().all(is_decided));
         let is_overdue = now >= first + FLUSH_DELAY_MAX || losses.ranges.len() >= RANGES_MAX;
         (is_urgent || is_settled || is_overdue).then(|| {
             self.flushes.is_immediate = false;
@@ -94,12 +99,15 @@ impl Repair {
     /// Returns the gaps that some peer has evicted, but that still lack witnesses. A departed
     /// origin that this peer takes for live is one cause. Each would soon need a flush of its own.
     pub(crate) fn probable_losses(&self, streams: &Streams) -> Vec<Loss> {
-        let evicted = self.gaps.iter().filter(|(origin, gap)| {
-            !gap.gone.is_empty() && streams.position(**origin).next().0 == gap.lowest
-        });
-        Vec::from_iter(evicted.map(|(&origin, gap)| {
-            let (hi, touched) = gap.lost_range();
-            (StreamRange { origin, lo: Seq(gap.lowest), hi }, touched)
-        }))
+        self.gaps.iter().filter_map(|(&origin, gap)| gap.probable_loss(origin, streams)).collect()
+    }
+}
+
+impl GapRepair {
+    fn probable_loss(&self, origin: Origin, streams: &Streams) -> Option<Loss> {
+        (!self.gone.is_empty() && streams.position(origin).next().0 == self.lowest).then(|| {
+            let (hi, touched) = self.lost_range();
+            (StreamRange { origin, lo: Seq(self.lowest), hi }, touched)
+        })
     }
 }

@@ -206,6 +206,12 @@ impl Repair {
         }
     }
 
+    /// Ends the delay of the gaps that had no peer to ask.
+    pub(crate) fn on_first_member(&mut self, now: Instant) {
+        let idle = self.gaps.values_mut().filter(|gap| gap.in_flight.is_none());
+        idle.for_each(|gap| gap.due = gap.due.min(now + REORDER_MIN));
+    }
+
     /// Records that a stream with a gap is closed, so that its origin will not supply the records.
     pub(crate) fn on_closed(&mut self, origin: Origin) {
         self.gaps.entry(origin).and_modify(|gap| gap.is_closed = true);

@@ -270,3 +270,20 @@ fn batches_rejected_by_slow_driver_are_pulled_later() {
     net.wait_until("caught up", 10 * SECOND, |net| net.peer(2).has_all(origin(net, 0), issued));
     assert_eq!(super::flushes(&net), 0);
 }
+
+#[test]
+fn gap_found_before_the_first_member_is_pulled_without_delay() {
+    for seed in 0..20 {
+        let mut net = super::joined_mesh(seed, 3);
+        publish(&mut net, 0, 1);
+        // Heads can then overtake the response to the announcement.
+        net.links.jitter = Duration::from_millis(20);
+        net.start(3, config(3, 1), &[addr(0), addr(1), addr(2)]);
+        for _ in 0..40 {
+            publish(&mut net, 0, 1);
+            net.run_for(Duration::from_millis(5));
+        }
+        net.run_for(SECOND / 2);
+        assert!(net.peer(3).node.joined() && net.peer(3).node.open_repairs() == 0, "seed {seed}");
+    }
+}
