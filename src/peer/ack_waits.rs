@@ -125,7 +125,7 @@ impl AckWaits {
             started_at: now.at,
             deadline: request.deadline.unwrap_or(now.at + timeout),
             outstanding: if quorum.peers.is_none() {
-                live.iter().copied().collect()
+                live.iter().copied().filter(|it| !node.displaced_members().contains(it)).collect()
             } else {
                 BTreeSet::new()
             },
@@ -224,13 +224,14 @@ impl AckWaits {
         self.complete_satisfied((Seq(0), 0)..=(Seq(u64::MAX), u64::MAX));
     }
 
-    /// Stops waiting for members that have left the mesh, since they serve no more values.
+    /// Stops waiting for members that have left or were displaced, since they serve no more values.
     fn remove_departed_members(&mut self, node: &Node) {
         if self.waiting.values().all(|waiter| waiter.quorum.peers.is_some()) {
             return;
         }
         let left = node.members().filter(|(_, state)| *state == MemberState::Left);
-        let left: BTreeSet<PeerId> = left.map(|(member, _)| member.peer()).collect();
+        let mut left: BTreeSet<PeerId> = left.map(|(member, _)| member.peer()).collect();
+        left.extend(node.displaced_members());
         for waiter in self.waiting.values_mut() {
             waiter.outstanding.retain(|peer| !left.contains(peer));
         }
@@ -331,6 +332,7 @@ fn missing(
     waiter: &Waiter,
 ) -> Vec<(PeerName, Reach)> {
     let missing = waiter.live.iter().filter(|peer| !waiter.peers.contains(peer));
+    let missing = missing.filter(|peer| !node.displaced_members().contains(peer));
     let reach = |peer| match (live.contains(&peer), node.answers_only_others(peer)) {
         (false, _) => Reach::Down,
         (true, true) => Reach::LinkCut,

@@ -193,6 +193,7 @@ impl Requests {
     /// Drives outgoing and incoming RPCs. Call this before sending packets.
     pub(crate) fn drive_rpc(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
         self.rpc.drive(node, registry.rpc(), now);
+        node.displaced_members().iter().for_each(|&peer| self.rpc.abandon(peer));
     }
 
     pub(crate) fn handle_member_event(&mut self, event: &MemberEvent) {

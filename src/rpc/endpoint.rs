@@ -89,7 +89,7 @@ impl Endpoint {
         self.new_responses.push((rpc_id, response));
     }
 
-    /// Fails the requests to a peer that has left.
+    /// Fails the requests to a peer that has left or was displaced.
     pub(crate) fn abandon(&mut self, peer: PeerId) {
         self.outgoing.retain(|_, pending| pending.call.to != peer);
     }

@@ -19,6 +19,7 @@
 mod aggregators;
 mod departed;
 mod detour;
+mod displaced;
 mod links;
 mod loss;
 mod proofs;
@@ -41,6 +42,7 @@ use crate::wire::section::{
 
 use self::aggregators::{part_of, parts_for, period_for, targets};
 use self::detour::Detours;
+use self::displaced::Displaced;
 use self::links::Links;
 use self::loss::Loss;
 use self::proofs::StreamProofs;
@@ -166,6 +168,7 @@ pub struct Horizon {
     losses: BTreeMap<PeerId, Loss>,
     links: Links,
     detours: Detours,
+    displaced: Displaced,
     new_members: BTreeSet<PeerId>,
     /// The live members to query at once, for their own streams only.
     extra_queries: BTreeSet<PeerId>,
@@ -208,6 +211,7 @@ impl Horizon {
             losses: BTreeMap::new(),
             links: Links::default(),
             detours: Detours::default(),
+            displaced: Displaced::default(),
             new_members: BTreeSet::new(),
             extra_queries: BTreeSet::new(),
             next_serial: 1,
@@ -426,11 +430,12 @@ impl Horizon {
 
     // Queries.
 
-    /// Returns the live members that have never answered a query in full.
+    /// Returns the live members that have never answered a query in full, and are not displaced.
     pub(crate) fn silent_members(&self) -> Vec<PeerId> {
         let origins = self.live.iter().map(|(&peer, &boot)| Origin { peer, boot });
         let is_silent = |it: &Origin| self.tracked.get(it).is_none_or(|it| !it.has_responded);
-        origins.filter(is_silent).map(|origin| origin.peer).collect()
+        let silent = origins.filter(is_silent).map(|origin| origin.peer);
+        silent.filter(|peer| !self.displaced().contains(peer)).collect()
     }
 
     /// Makes a query to a live member due at once.

@@ -16,7 +16,7 @@ use crate::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tenancy {
     /// The advertised address, and when the origin last became a member there.
-    address: Option<(SocketAddr, Instant)>,
+    pub(super) address: Option<(SocketAddr, Instant)>,
     replaced_at: Option<Instant>,
 }
 
@@ -40,6 +40,7 @@ impl StreamProofs {
 impl Horizon {
     pub(crate) fn set_address(&mut self, origin: Origin, addr: SocketAddr, now: Instant) {
         self.tracked.entry(origin).and_modify(|it| it.tenancy.address = Some((addr, now)));
+        self.displaced.on_member_up(origin.peer);
     }
 
     /// Returns the origins that have become replaced. Generations play no part, because the clock

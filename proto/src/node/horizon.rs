@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Node, PacketSource};
+use super::{Node, PacketSource, RetirementBug};
 use crate::error::DropReason;
 use crate::horizon::HorizonView;
 use crate::id::{Origin, PeerId, PeerName, Seq};
@@ -137,6 +137,27 @@ impl Node {
     pub fn check_unconfirmed_links(&mut self, now: Now, seq: Seq) {
         let behind = self.spread.window.confirmations().filter(|&(_, upto)| upto < seq);
         self.horizon.check_links(behind.map(|(peer, _)| peer), now.at);
+    }
+
+    /// Returns the members that cannot respond, because a newer process answers at their address.
+    /// There are none under the strict policy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn displaced_members(&self) -> &[PeerId] {
+        self.horizon.displaced()
+    }
+
+    pub(super) fn review_displaced(&mut self, now: Now) {
+        if self.horizon.must_review_displaced(now.at) && self.streams.joined() {
+            let route = |origin: Origin, addr| {
+                self.membership.member(origin.peer).filter(|it| it.origin() == origin)?;
+                if self.retirements.has_bug(RetirementBug::DisplacesAny) {
+                    return Some(self.config.addr);
+                }
+                self.spread.addr_of(origin.peer).or(Some(addr))
+            };
+            self.horizon.review_displaced((self.streams.own(), self.config.addr), route, now.at);
+        }
     }
 
     /// Adds a live member to the watermark.

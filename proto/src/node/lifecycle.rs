@@ -234,8 +234,10 @@ impl Node {
         {
             joining.retry_at = now.at + JOIN_RETRY_INTERVAL;
             (joining.received, joining.end) = (0, None);
-            let peer = live[self.rng.below(live.len())];
-            if let Some(addr) = self.spread.addr_of(peer) {
+            let (before, rest) = live.split_at(self.rng.below(live.len()));
+            let mut addrs = rest.iter().chain(before).filter_map(|&it| self.spread.addr_of(it));
+            // A crashed predecessor can still be listed at this peer's address.
+            if let Some(addr) = addrs.find(|&addr| addr != self.config.addr) {
                 self.control.request_heads(addr, &self.streams);
             }
         }
@@ -244,7 +246,9 @@ impl Node {
                 blocked_until.take_if(|deadline| now.at >= *deadline);
             }
             Lifecycle::Announcing { deadline, retry_at, waiting } => {
-                waiting.retain(|&peer| self.spread.addr_of(peer).is_some());
+                waiting.retain(|&peer| {
+                    self.spread.addr_of(peer).is_some() && !self.horizon.displaced().contains(&peer)
+                });
                 if now.at >= *retry_at {
                     *retry_at = now.at + ANNOUNCE_RETRY_INTERVAL;
                     for addr in waiting.iter().filter_map(|&peer| self.spread.addr_of(peer)) {

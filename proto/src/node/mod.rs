@@ -607,6 +607,7 @@ impl Node {
             self.control.digest(addr, &digest);
         }
         if !self.lifecycle.has_left() {
+            self.review_displaced(now);
             self.drive_introduction(now);
             self.review_replacements(now);
             self.drive_horizon(now);

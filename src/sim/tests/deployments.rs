@@ -1,5 +1,7 @@
 //! What deployments and restarts cost the peers that keep running.
 
+use std::time::Duration;
+
 use weft_test_support::seeds::{long_sweep, sweep};
 
 use super::fleet::{Fleet, SECOND};
@@ -74,6 +76,29 @@ fn restart_at_the_same_address_reloads_nothing() {
     assert_eq!(failures, []);
 }
 
+/// Returns whether a peer's wait for all acknowledgements succeeds within `limit`.
+fn is_confirmed(fleet: &mut Fleet, peer: PeerAt, limit: Duration) -> bool {
+    let wait = fleet.caches[&peer].invalidate("other").acked_by_all().timeout(limit);
+    fleet.sim.block_on(wait).is_ok()
+}
+
+#[test]
+fn restart_at_the_same_address_delays_acknowledgements_only_under_strict() {
+    for seed in long_sweep(0..2, 0..12) {
+        for (strict, keeps_name) in [(false, true), (false, false), (true, false)] {
+            let mut fleet = Fleet::new(seed, 5, |options| options.strict = strict);
+            let (old, crashed_at) = (PeerAt(1), fleet.sim.now());
+            fleet.crash(old);
+            let new = fleet.start(keeps_name.then_some(old), Some(old));
+            let is_quick = fleet.sim.now() - crashed_at < SECOND / 5;
+            let waits = [PeerAt(0), new].map(|peer| is_confirmed(&mut fleet, peer, SECOND / 5));
+            assert_eq!((is_quick, waits), (!strict, [!strict; 2]), "seed {seed}, {keeps_name}");
+            fleet.sim.pause(new, true);
+            assert!(!is_confirmed(&mut fleet, PeerAt(0), SECOND), "the successor must acknowledge");
+        }
+    }
+}
+
 #[test]
 fn late_restart_clears_the_exclusion_on_old_and_new_peers() {
     for seed in sweep(0..2) {
@@ -112,5 +137,21 @@ fn strict_peers_wait_although_others_have_seen_the_address_reused() {
         let has_passed = |peer| sim.horizon_lag(peer).is_some_and(|it| crashed_at + it < sim.now());
         assert!(has_passed(PeerAt(0)));
         assert_eq!(Vec::from_iter(strict.into_iter().map(has_passed)), [bug.is_some(); 3]);
+    }
+}
+
+#[cfg(feature = "planted")]
+#[test]
+fn restarted_peer_confirms_nothing_that_a_silent_member_still_serves() {
+    for bug in [None, Some(weft_proto::node::RetirementBug::DisplacesAny)] {
+        let (mut fleet, silent) = (Fleet::new(0, 4, |_| {}), PeerAt(2));
+        fleet.inject(bug);
+        assert!(fleet.caches[&silent].reserve("other").fill(1));
+        fleet.sim.pause(silent, true);
+        fleet.crash(PeerAt(1));
+        let new = fleet.start(None, Some(PeerAt(1)));
+        let is_false_success =
+            is_confirmed(&mut fleet, new, SECOND) && fleet.caches[&silent].get("other").is_some();
+        assert_eq!(is_false_success, bug.is_some());
     }
 }

@@ -14,6 +14,8 @@ pub enum RetirementBug {
     RestartsTimers,
     /// A peer closes the stream of an origin whose address another process has taken.
     ClosesReplaced,
+    /// A new peer takes every silent member for its predecessor, whatever its address.
+    DisplacesAny,
     /// A flush for several lost ranges invalidates only the shards of the first.
     FlushesFirstLoss,
 }
