@@ -145,7 +145,7 @@ impl FillMode {
     }
 
     /// Returns `true` if the value comes from this peer's loader and has no lease.
-    pub(super) fn is_fenced(&self) -> bool {
+    pub(crate) fn is_fenced(&self) -> bool {
         match self {
             Self::Options(options) => !options.has_lease(),
             Self::Plain(tags) | Self::Renewed(tags, _) => !tags.iter().copied().any(is_lease),

@@ -5,16 +5,15 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
-use weft_cache::flight::{self, Share};
+use weft_cache::flight::Share;
 use weft_proto::id::KeyHash;
 
 use super::loader::{LoadResult, LoaderError};
 use super::remote::Demand::{self, Newer, Retry};
-use super::{FetchError, LoadingCache, Lookup};
-use crate::cache::load_request;
+use super::{FetchError, Job, LoadingCache, Lookup};
 
 /// A key in a batch, and the channel to the load that waits for its result.
-type BatchEntry<V> = (KeyHash, Box<[u8]>, oneshot::Sender<LoadResult<V>>);
+type BatchEntry<V> = (Job, oneshot::Sender<LoadResult<V>>);
 
 impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     /// Fetches several keys and returns one result per key, in the same order.
@@ -74,18 +73,16 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
             return self.join(hash, key, demand);
         }
         let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
-        let ((sender, receiver), owned_key) = (oneshot::channel(), Box::<[u8]>::from(key));
-        let load = async move {
+        let ((sender, receiver), job) = (oneshot::channel(), Job::new(hash, key));
+        let share = self.join_with(&job, async move |job| {
             match receiver.await {
                 Ok(result) => result,
                 // The batch did not handle this key.
-                Err(_) => loading.load(&shared, hash, &owned_key).await,
+                Err(_) => loading.load(&shared, &job).await,
             }
-        };
-        let share =
-            flight::join(&self.cache.shared, hash, key, self.track_outcome(hash, key, load));
+        });
         if share.is_new() {
-            batch.push((hash, key.into(), sender));
+            batch.push((job, sender));
         }
         share
     }
@@ -95,13 +92,16 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         keys.retain(|(.., sender)| !sender.is_closed());
         while !keys.is_empty() {
             let rest = keys.split_off(keys.len().min(self.loading.loader.batch_size()));
-            let batch = std::mem::replace(keys, rest);
+            let (jobs, senders): (Vec<_>, Vec<_>) =
+                std::mem::replace(keys, rest).into_iter().unzip();
             let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
             self.loading.runtime.spawn(async move {
-                let load = |(hash, key, _): &BatchEntry<V>| load_request(&shared, *hash, key);
-                let loads = Vec::from_iter(batch.iter().map(load));
-                let tags = Vec::from_iter(loads.iter().map(|load| load.tags()));
-                let loaded = loading.with_hard_timeout(|loader| loader.load_many(loads));
+                let loaded = loading.with_slot(&jobs, async {
+                    let loads = Vec::from_iter(jobs.iter().map(|job| job.begin(&shared)));
+                    let tags = Vec::from_iter(loads.iter().map(|load| load.tags()));
+                    let answers = loading.loader.load_many(loads).await.into_iter().zip(tags);
+                    Vec::from_iter(answers.map(|(answer, tags)| Ok(answer?.or_tags(tags))))
+                });
                 // Unwind safety: any state left inconsistent belongs to the loader, which is simply
                 // called again.
                 let loaded = AssertUnwindSafe(loaded).catch_unwind().await;
@@ -111,13 +111,13 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
                     Ok(loaded) => Ok(loaded.into_iter()),
                     Err(error) => Err(error),
                 };
-                for ((.., sender), tags) in batch.into_iter().zip(tags) {
+                for sender in senders {
                     let loaded = match &mut loaded {
                         Ok(loaded) => loaded.next().unwrap_or(Err(LoaderError::NoAnswer)),
                         Err(error) => Err(error.clone()),
                     };
                     // The receiver is gone if the key's load has already ended.
-                    let _ = sender.send(loaded.map(|answer| answer.or_tags(tags)));
+                    let _ = sender.send(loaded);
                 }
             });
         }

@@ -23,13 +23,15 @@
 // | `loader` | The trait that applications implement |
 // | `batch` | Fetches of several keys |
 // | `builder` | Configuration |
-// | `failures` | Recently failed keys |
-// | `remote`, `messages` | Cluster-wide single-flight |
+// | `error`, `failures` | The error of a fetch, and recently failed keys |
+// | `remote`, `messages`, `leased` | Cluster-wide single-flight |
 // | `waiting` | Waiting callers |
 
 mod batch;
 mod builder;
+mod error;
 mod failures;
+mod leased;
 mod loader;
 mod messages;
 mod remote;
@@ -40,6 +42,7 @@ mod waiting;
 mod weak;
 
 pub use self::builder::LoadingBuilder;
+pub use self::error::FetchError;
 pub use self::loader::Loader;
 pub(crate) use self::messages::fuzz_load_messages;
 #[cfg(feature = "planted")]
@@ -47,14 +50,12 @@ pub(crate) use self::remote::RemoteLoader;
 pub use self::weak::WeakLoadingCache;
 
 use std::any::TypeId;
-use std::error::Error;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use thiserror::Error;
-use weft_cache::flight::{self, Arrival, Brought, LoadFailure, Observer, Share};
+use weft_cache::flight::{self, Arrival, Brought, Observer, Onset, Share};
 use weft_cache::{Entry, TimeSource};
 use weft_proto::id::KeyHash;
 
@@ -67,7 +68,7 @@ use crate::bugs::StalenessBug;
 use crate::cache::{Answer, Cache, FillMode, Load, Loaded, Shared, Stale, load_request};
 use crate::runtime::Runtime;
 use crate::trace::LoadTrace;
-use crate::types::{KeyTooLong, check_key};
+use crate::types::check_key;
 
 /// An upper bound on timeouts: effectively infinite, but within the range of tokio's timers.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -129,51 +130,6 @@ struct LoaderState<V> {
     runtime: Runtime,
 }
 
-/// An error from fetching a value through a [`LoadingCache`]. Nothing was cached.
-#[derive(Clone, Debug, Error)]
-#[non_exhaustive]
-pub enum FetchError {
-    /// The key is too long. The loader was not called.
-    #[error(transparent)]
-    Key(#[from] KeyTooLong),
-    /// The loader returned an error, which all callers waiting for the load share.
-    #[error("the loader failed: {0}")]
-    Source(Arc<dyn Error + Send + Sync>),
-    /// The load exceeded the [hard timeout](LoadingBuilder::hard_timeout) and was cancelled.
-    #[error("the load timed out after {0:?}; check the source or raise `hard_timeout`")]
-    TimedOut(Duration),
-    /// All [load slots](LoadingBuilder::max_loads) stayed in use until the hard timeout.
-    #[error("no load slot became free within {0:?}; raise `max_loads`")]
-    Busy(Duration),
-    /// The loader panicked.
-    #[error("the loader panicked")]
-    Panicked,
-    /// A loader fetched its own key, directly or through other loads, which would deadlock.
-    #[error("recursive load: a loader fetched a key whose load is waiting for that loader")]
-    Recursive,
-    /// The runtime has shut down, or [`Loader::load_many`] returned results for only some keys.
-    #[error(
-        "the load has no result: the runtime shut down or `load_many` returned too few results"
-    )]
-    NoAnswer,
-}
-
-impl From<LoadFailure<LoaderError>> for FetchError {
-    fn from(failure: LoadFailure<LoaderError>) -> Self {
-        match failure {
-            LoadFailure::Panicked => Self::Panicked,
-            LoadFailure::Recursive => Self::Recursive,
-            LoadFailure::Loader(error) => match &*error {
-                LoaderError::Source(error) => Self::Source(Arc::clone(error)),
-                LoaderError::TimedOut(after) => Self::TimedOut(*after),
-                LoaderError::Busy(after) => Self::Busy(*after),
-                LoaderError::Panicked => Self::Panicked,
-                LoaderError::NoAnswer => Self::NoAnswer,
-            },
-        }
-    }
-}
-
 /// The result of a lookup: an answer that is available now, or a load to wait for.
 enum Lookup<'a, V: Clone + Send + Sync + 'static> {
     Ready(Result<Loaded<V>, FetchError>),
@@ -188,6 +144,27 @@ struct Miss<'a> {
     arrival: Arrival,
     /// Whether a stale value was available as a fallback.
     has_stale: bool,
+}
+
+/// The load of one key.
+#[derive(Clone)]
+struct Job {
+    hash: KeyHash,
+    key: Arc<[u8]>,
+    onset: Onset,
+}
+
+impl Job {
+    fn new(hash: KeyHash, key: &[u8]) -> Self {
+        Self { hash, key: key.into(), onset: Onset::default() }
+    }
+
+    /// Returns the loader's argument. The key's flight must have begun, so that the fence covers
+    /// the stale value in it.
+    fn begin<V: Clone + Send + Sync + 'static>(&self, shared: &Shared<V>) -> Load<V> {
+        self.onset.begin();
+        load_request(shared, self.hash, &self.key)
+    }
 }
 
 enum Pending<V: Clone + Send + Sync + 'static> {
@@ -462,17 +439,27 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     /// Joins the in-flight load of one key, or starts one.
     fn join(&self, hash: KeyHash, key: &[u8], demand: Demand) -> Share<V, LoaderError> {
         let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
-        let owned_key: Box<[u8]> = key.into();
-        let load = async move {
+        self.join_with(&Job::new(hash, key), async move |job| {
+            let Some(remote) = &loading.settings.remote else {
+                return loading.load(&shared, &job).await;
+            };
             let sleep = |time| loading.runtime.sleep(time);
-            if let Some(remote) = &loading.settings.remote
-                && let Some(result) = remote.fetch(&shared, (hash, &owned_key), demand, sleep).await
-            {
+            if let Some(result) = remote.fetch(&shared, (hash, &job.key), demand, sleep).await {
                 return result;
             }
-            loading.load(&shared, hash, &owned_key).await
-        };
-        flight::join(&self.cache.shared, hash, key, self.track_outcome(hash, key, load))
+            let answer = loading.load(&shared, &job).await?;
+            remote.leased.record(hash, !answer.mode.is_fenced());
+            Ok(answer)
+        })
+    }
+
+    fn join_with<L>(&self, job: &Job, load: impl FnOnce(Job) -> L) -> Share<V, LoaderError>
+    where
+        L: Future<Output = LoadResult<V>> + Send + 'static,
+    {
+        let Job { hash, key, onset } = job;
+        let load = self.track_outcome(*hash, key, load(job.clone()));
+        flight::join_with_onset(&self.cache.shared, (*hash, key), Some(onset.clone()), load)
     }
 
     /// Wraps `load` to record its outcome and to apply the time to live for negative caching.
@@ -528,28 +515,29 @@ impl Drop for OutcomeGuard<'_> {
 }
 
 impl<V: Clone + Send + Sync + 'static> LoaderState<V> {
-    /// Calls the loader for one key. The key's flight must have begun, so that the fence covers the
-    /// stale value that the loader is given.
-    async fn load(&self, shared: &Shared<V>, hash: KeyHash, key: &[u8]) -> LoadResult<V> {
-        let load = load_request(shared, hash, key);
-        // The entry may have been stored since the flight began.
-        let tags = load.tags();
-        Ok(self.with_hard_timeout(|loader| loader.load(load)).await??.or_tags(tags))
+    /// Calls the loader for one key.
+    async fn load(&self, shared: &Shared<V>, job: &Job) -> LoadResult<V> {
+        let load = async {
+            let load = job.begin(shared);
+            // The entry may have been stored since the flight began.
+            let tags = load.tags();
+            Ok(self.loader.load(load).await?.or_tags(tags))
+        };
+        self.with_slot(std::slice::from_ref(job), load).await?
     }
 
-    /// Waits for a load slot and calls the loader, both within one hard timeout from now.
-    async fn with_hard_timeout<'a, T>(
-        &'a self,
-        load: impl FnOnce(&'a dyn AnyLoader<V>) -> BoxFuture<'a, T>,
+    /// Waits for a load slot and runs `load`, both within one hard timeout from now.
+    async fn with_slot<T>(
+        &self,
+        jobs: &[Job],
+        load: impl Future<Output = T>,
     ) -> Result<T, LoaderError> {
+        jobs.iter().for_each(|job| job.onset.postpone());
         let timeout = self.settings.hard_timeout;
         let deadline = self.runtime.now() + timeout.min(TIMEOUT_MAX);
         let permit = self.runtime.timeout_at(deadline, self.settings.permits.acquire()).await;
         let _permit = permit.map_err(|_| LoaderError::Busy(timeout))?;
-        self.runtime
-            .timeout_at(deadline, load(&*self.loader))
-            .await
-            .map_err(|_| LoaderError::TimedOut(timeout))
+        self.runtime.timeout_at(deadline, load).await.map_err(|_| LoaderError::TimedOut(timeout))
     }
 }
 

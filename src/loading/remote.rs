@@ -30,6 +30,7 @@ use weft_proto::rng::mix;
 use weft_proto::wire::bytes::{Reader, Write as _};
 
 use super::failures::RetryState;
+use super::leased::LeasedKeys;
 use super::loader::{LoadResult, LoaderError};
 use super::messages::{
     FAILED, LoadRequest, OVERTAKEN, RETRY, TIMED_OUT, UNLIMITED, VALUE, ValueResponse,
@@ -85,6 +86,7 @@ pub(crate) struct RemoteLoader<V> {
     hard_timeout: Duration,
     /// The peers to skip, and until when, in nanoseconds since system boot.
     backoffs: Mutex<BTreeMap<PeerId, u64>>,
+    pub(super) leased: LeasedKeys,
     pub(crate) bugs: Bugs,
 }
 
@@ -105,6 +107,8 @@ async fn with_timeout<T>(
 
 /// Returns the response to a request whose load failed on this peer.
 fn failure_response(error: &FetchError) -> Vec<u8> {
+    let failed =
+        |text: String| [&[FAILED], &text.as_bytes()[..text.len().min(ERROR_BYTES_MAX)]].concat();
     match error {
         // These say nothing about the source, so the requester's own load may succeed.
         FetchError::Busy(_) | FetchError::Recursive | FetchError::NoAnswer => DECLINED.to_vec(),
@@ -113,10 +117,9 @@ fn failure_response(error: &FetchError) -> Vec<u8> {
             response.put_u64(nanos(*after));
             response
         }
-        FetchError::Key(_) | FetchError::Source(_) | FetchError::Panicked => {
-            let text = error.to_string();
-            [&[FAILED], &text.as_bytes()[..text.len().min(ERROR_BYTES_MAX)]].concat()
-        }
+        // The requester's error adds that the loader failed.
+        FetchError::Source(cause) => failed(cause.to_string()),
+        FetchError::Key(_) | FetchError::Panicked => failed(error.to_string()),
     }
 }
 
@@ -158,6 +161,7 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
             max_staleness,
             hard_timeout,
             backoffs: Mutex::default(),
+            leased: LeasedKeys::new(),
             bugs: Bugs::default(),
         }
     }
@@ -224,7 +228,7 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
     ) -> Option<ControlFlow<LoadResult<V>>> {
         let (mailbox, time) = (shared.registry().mailbox(), shared.registry().time());
         let peers = self.higher_ranked_peers(mailbox, hash, time.now());
-        if peers.is_empty() || shared.is_local_key(key) {
+        if peers.is_empty() || shared.is_local_key(key) || self.leased.contains(hash) {
             return None;
         }
         let codec = &self.request_codec(shared);
@@ -370,6 +374,9 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
                 Ok(loaded) => loaded.filter(|it| it.age.map_or(UNLIMITED, nanos) <= max_result_age),
                 Err(error) => return request.respond(failure_response(&error)),
             };
+            if self.leased.contains(hash) {
+                return request.respond(DECLINED.to_vec());
+            }
             // A value is not stored if the loader says so or an invalidation overtakes it.
             let (age, ttl_nanos, is_cacheable, tags) = (0, UNLIMITED, false, Vec::new());
             let unstored = ValueResponse { age, ttl_nanos, is_cacheable, tags, value: &[] };

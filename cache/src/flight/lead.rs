@@ -8,6 +8,7 @@ use weft_proto::id::KeyHash;
 
 use super::deadlock::LoadId;
 use super::observer::Observers;
+use super::onset::Onset;
 use super::share::{Share, Start};
 use super::shared_future::{SharedFuture, WeakSharedFuture};
 use super::{
@@ -28,6 +29,7 @@ struct Registration<C: Loads> {
     hash: KeyHash,
     flight_key: FlightKey,
     start: Start,
+    onset: Option<Onset>,
     /// The age from which dropping the load counts as its failure. `None` once it has a result.
     patience: Option<Duration>,
 }
@@ -51,12 +53,12 @@ impl<C: Loads> Lead<C> {
         if !table.error_types.contains(&flight_key.1) {
             table.error_types.push(flight_key.1);
         }
-        let patience = Some(terms.patience);
+        let (onset, patience) = (terms.onset.clone(), Some(terms.patience));
         let flight = Flight { load: share.downgrade(), terms, observers: Observers::default() };
         let _woken_after_unlocking = table.loads.insert(flight_key.clone(), flight);
         drop(table);
         let cache = Arc::clone(cache);
-        let registration = Registration { cache, hash, flight_key, start, patience };
+        let registration = Registration { cache, hash, flight_key, start, onset, patience };
         (Self { registration, promise: Promise(Some(share.load.downgrade())) }, share)
     }
 
@@ -102,7 +104,8 @@ impl<C: Loads> Registration<C> {
             let output = loader().await.map_err(|error| LoadError::Loader(Arc::new(error)))?;
             let Brought { value, options } = output.into();
             let (value, is_fenced) = (store.hold(value), C::is_fenced(&options));
-            let as_of = C::requested_at(&options).map_or(id, |request| request.id);
+            let request = C::requested_at(&options).map(|request| request.id);
+            let as_of = request.or_else(|| self.onset.as_ref()?.id()).unwrap_or(id);
             // Waiters get the value even if the store rejects it.
             let must_be_stored = cache.fill(ticket, hash, &key, value.value(), options);
             Ok((value, must_be_stored, is_fenced, as_of))

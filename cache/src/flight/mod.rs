@@ -25,6 +25,7 @@ mod deadlock;
 mod handover;
 mod lead;
 mod observer;
+mod onset;
 mod share;
 mod shared_future;
 
@@ -36,6 +37,8 @@ use self::handover::Handover;
 use self::lead::Lead;
 pub use self::observer::Observer;
 use self::observer::Observers;
+#[doc(hidden)]
+pub use self::onset::Onset;
 use self::share::WeakShare;
 #[doc(hidden)]
 pub use self::share::{Arrival, Usable};
@@ -130,6 +133,7 @@ struct Terms<V: Send + Sync + 'static> {
     is_borrowed: bool,
     /// The number of loads that were abandoned while its caller waited for them.
     abandoned: u32,
+    onset: Option<Onset>,
 }
 
 impl<V: Send + Sync + 'static> Terms<V> {
@@ -140,13 +144,18 @@ impl<V: Send + Sync + 'static> Terms<V> {
             handover: Handover::default(),
             is_borrowed: false,
             abandoned: 0,
+            onset: None,
         }
+    }
+
+    fn is_queued(&self) -> bool {
+        self.onset.as_ref().is_some_and(Onset::is_queued)
     }
 }
 
 impl<V: Send + Sync + 'static> Flight<V> {
     fn is_current(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
-        store.is_current(hash, key, self.load.start.ticket)
+        self.terms.is_queued() || store.is_current(hash, key, self.load.start.ticket)
     }
 
     fn is_overdue(&self, store: &Store<V>) -> bool {
@@ -298,6 +307,24 @@ where
     B: Into<Brought<C::Value, C::Options>>,
     E: Send + Sync + 'static,
 {
+    join_with_onset(cache, (hash, key), None, loader)
+}
+
+/// Like [`join`], for a loader that may wait before it reads its source.
+#[doc(hidden)]
+pub fn join_with_onset<C, F, L, B, E>(
+    cache: &Arc<C>,
+    (hash, key): (KeyHash, &[u8]),
+    onset: Option<Onset>,
+    loader: F,
+) -> Share<C::Value, E>
+where
+    C: Loads,
+    F: FnOnce() -> L + Send + 'static,
+    L: Future<Output = Result<B, E>> + Send + 'static,
+    B: Into<Brought<C::Value, C::Options>>,
+    E: Send + Sync + 'static,
+{
     let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
     let table = cache.flights().shard(shard_of(hash));
     if let Some(flight) = table.loads.get(&flight_key)
@@ -306,7 +333,7 @@ where
     {
         return share;
     }
-    let terms = Terms::with_patience(Duration::MAX);
+    let terms = Terms { onset, ..Terms::with_patience(Duration::MAX) };
     let (lead, share) = Lead::enter(cache, table, (hash, flight_key), terms);
     lead.share(loader);
     share
@@ -366,6 +393,7 @@ impl<V: Send + Sync + 'static> Flights<V> {
         let mut table = self.shard(shard_of(hash));
         if let Some(Flight { load: WeakShare { start, .. }, terms, .. }) =
             table.loads.get_mut(&flight_key)
+            && !terms.is_queued()
             && (start.ticket.seq < store.latest_tag()
                 || store.uptime().saturating_sub(start.at) > max_age)
         {

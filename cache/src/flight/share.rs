@@ -120,7 +120,8 @@ impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
             || self.is_new
             || as_of > arrival.id
             || is_fenced && self.start.ticket.seq >= arrival.latest_tag;
-        let age = is_fenced.then(|| arrival.at.saturating_sub(self.start.at));
+        let began_at = if as_of > arrival.id { arrival.at } else { self.start.at };
+        let age = is_fenced.then(|| arrival.at.saturating_sub(began_at));
         Ok(is_usable.then(|| Usable { value: unshared(value), age }))
     }
 

@@ -6,7 +6,7 @@ use weft_test_support::seeds::sweep;
 
 use super::*;
 use crate::runtime::Task;
-use crate::sim::{PeerAt, Sim};
+use crate::sim::{PeerAt, Sim, StartOptions};
 use crate::types::Raw;
 
 const PEERS: usize = 5;
@@ -172,6 +172,22 @@ fn once_per_cluster_moves_on_when_the_loader_leaves() {
 }
 
 #[test]
+fn once_per_cluster_moves_on_when_the_loader_restarts_under_another_name() {
+    let mut cluster = Cluster::new(1, Duration::from_millis(30), 1);
+    let host = Some(cluster.sim.host(cluster.peers[1]));
+    cluster.sim.crash(cluster.peers[1]);
+    cluster.sim.start_with(StartOptions { host, ..StartOptions::new("new") });
+    let mut fetches = Vec::new();
+    for step in 0..100_u32 {
+        let (cache, runtime) = (cluster.caches[0].clone(), &cluster.caches[0].loading.runtime);
+        fetches.push(runtime.spawn(timed_fetch(cache, step.to_string())));
+        cluster.sim.run_for(Duration::from_millis(5));
+    }
+    let longest = cluster.finish(fetches).into_iter().max().unwrap();
+    assert!(longest < SECOND / 2, "{longest:?}");
+}
+
+#[test]
 fn once_per_cluster_callers_wait_for_two_loads_of_a_busy_tag() {
     // At six steps per load, an invalidation falls between the start of each load and the arrival
     // of the next request.
@@ -192,6 +208,19 @@ fn once_per_cluster_callers_wait_for_two_loads_of_a_busy_tag() {
         let case = format!("{steps_per_load}, {bound:?}: {longest:?}, {loads} loads");
         assert!(longest < time * 21 / 10 && loads <= loads_max, "{case}");
     }
+}
+
+#[test]
+fn once_per_cluster_callers_wait_for_two_loads_of_an_inactive_lease() {
+    let time = Duration::from_millis(100);
+    let mut cluster = Cluster::with(1, time, 1, (EntryOptions::new().lease("inactive"), None));
+    let mut fetches = Vec::new();
+    for _ in 0..50 {
+        fetches.extend(cluster.spawn_everywhere(|cache| timed_fetch(cache, "ann".into())));
+        cluster.sim.run_for(time / 7);
+    }
+    let longest = cluster.finish(fetches).into_iter().max().unwrap();
+    assert!(longest < time * 21 / 10, "{longest:?}");
 }
 
 async fn timed_fetch(cache: LoadingCache<String>, key: String) -> Duration {

@@ -50,7 +50,15 @@ impl Loader<usize> for Database {
     }
 }
 
-/// A cache on tokio's paused clock.
+/// Returns the builder of a cache on tokio's paused clock.
+fn builder() -> CacheBuilder<usize> {
+    let start = Instant::now();
+    let time = TimeSource::new(move || (SECOND + start.elapsed()).as_nanos() as u64);
+    let registry = Arc::new(Registry::simulated(Horizon::alone(), time));
+    let publisher = Publisher::new(None, ClusterName::new("test").unwrap().key_hasher());
+    CacheBuilder::new("users", registry, publisher).stale_while_revalidate(true)
+}
+
 #[derive(Clone)]
 struct Service {
     users: LoadingCache<usize>,
@@ -67,13 +75,8 @@ impl Service {
         options: EntryOptions,
         configure: fn(CacheBuilder<usize>) -> CacheBuilder<usize>,
     ) -> Self {
-        let start = Instant::now();
-        let time = TimeSource::new(move || (SECOND + start.elapsed()).as_nanos() as u64);
-        let registry = Arc::new(Registry::simulated(Horizon::alone(), time));
-        let publisher = Publisher::new(None, ClusterName::new("test").unwrap().key_hasher());
         let database = Database { times: times.into(), options, queries: Arc::default() };
-        let builder = CacheBuilder::new("users", registry, publisher).stale_while_revalidate(true);
-        let users = configure(builder).loader(database.clone()).refresh_ahead(0.5);
+        let users = configure(builder()).loader(database.clone()).refresh_ahead(0.5);
         Self { users: users.build().unwrap(), database }
     }
 
@@ -297,4 +300,54 @@ async fn load_timeout_ends_a_hung_load_and_spares_a_slow_one() {
         let stats = service.users.stats();
         assert_eq!((service.queries(), stats.loads, stats.loads_failed), (2, 2, 1), "{way:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_key_has_one_load_in_the_queue_for_a_slot() {
+    for (is_batched, has_tag) in [(false, false), (false, true), (true, false), (true, true)] {
+        let options = if has_tag { EntryOptions::new().tag("team") } else { EntryOptions::new() };
+        let database = Database { times: vec![400 * MS], options, queries: Arc::default() };
+        let users = builder().loader(database.clone()).max_loads(1).build().unwrap();
+        let mut requests = Vec::new();
+        for _ in 0..30 {
+            users.invalidate("ann").await.unwrap();
+            users.invalidate_tag("team").await.unwrap();
+            let (users, outdated) = (users.clone(), *database.queries.lock().unwrap());
+            requests.push(tokio::spawn(timeout(800 * MS, async move {
+                let query = if is_batched {
+                    users.fetch_many(["ann"]).await.remove(0)
+                } else {
+                    users.fetch("ann").await
+                };
+                assert!(query.unwrap() > outdated);
+            })));
+            sleep(130 * MS).await;
+        }
+        let late = join_all(requests).await.into_iter().filter_map(|it| it.unwrap().err());
+        assert_eq!(late.count(), 0, "batched: {is_batched}, tag: {has_tag}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_load_is_not_offered_a_value_that_was_invalidated_meanwhile() {
+    let loader = async |load: Load<usize>| {
+        sleep(SECOND).await;
+        io::Result::Ok(load.unchanged().unwrap_or_else(|| 2.into()))
+    };
+    let users = builder().loader(loader).max_loads(1).build().unwrap();
+    assert!(users.reserve("ann").fill(1));
+    let after_a_write = async {
+        sleep(MS).await;
+        users.invalidate("ann").await.unwrap();
+        users.fetch("ann").await.unwrap()
+    };
+    let (.., value) = tokio::join!(users.fetch("bob"), users.refresh("ann"), after_a_write);
+    assert_eq!(value, 2);
+}
+
+#[tokio::test]
+async fn fetch_error_keeps_the_causes_of_the_loader() {
+    let loader = async |_| Err::<usize, _>(anyhow::anyhow!("disk full").context("no users"));
+    let error = builder().loader(loader).build().unwrap().fetch("ann").await.unwrap_err();
+    assert_eq!(format!("{:#}", anyhow::anyhow!(error)), "the loader failed: no users: disk full");
 }

@@ -5,6 +5,7 @@ mod costs;
 mod shared;
 
 use std::convert::Infallible;
+use std::error::Error;
 use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
