@@ -36,7 +36,7 @@ const JSON_ENVELOPE_BYTES: usize = 64 * 1024;
 /// waits for confirmation and exits 1 on timeout. A timeout does not undo the invalidation.
 ///
 /// KEY is literal: use --pattern for wildcards. To remove replicated values, use `weft delete`.
-/// If no peer has opened a cache of that name, the command warns on stderr and still succeeds.
+/// If no live peer has opened a cache of that name, the command warns on stderr and still succeeds.
 ///
 /// --stdin reads UTF-8 or UTF-16 text with any line endings. It stops at a key with surrounding
 /// whitespace, a control character or invalid UTF-8, unless --trim or --verbatim says how to read it.

@@ -50,7 +50,7 @@ pub(super) fn warn_if_unused(client: &Client, namespaces: &[String]) {
         let response = client.with_timeout(left).get(target.as_str()).and_then(|it| it.read());
         if let Ok(ConsumersResponse { unused: true, .. }) = response {
             output::warn(&format!(
-                "no peer has opened a cache named {name:?}; `weft caches` lists the names"
+                "no live peer has opened a cache named {name:?}; `weft caches` lists the names"
             ));
         }
     }

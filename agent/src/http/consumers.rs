@@ -11,7 +11,6 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, timeout};
 use weft::Mesh;
 use weft::inspect::Summary;
-use weft::status::MemberState;
 
 /// The longest delay of a command. A healthy peer responds within 60 ms and a round trip.
 const TIMEOUT: Duration = Duration::from_millis(250);
@@ -29,7 +28,7 @@ const SUMMARY_CACHES_MAX: usize = 100;
 pub(super) struct Consumers(Arc<Mutex<BTreeMap<String, Instant>>>);
 
 impl Consumers {
-    /// Returns `true` only if every member has confirmed that it has no use for `namespace`.
+    /// Returns `true` only if every live member has confirmed that it has no use for `namespace`.
     pub(super) async fn is_unused(&self, mesh: &Mesh, namespace: &str) -> bool {
         if self.recent().contains_key(namespace) {
             return false;
@@ -64,7 +63,7 @@ async fn may_be_used(mesh: &Mesh, namespace: &str) -> bool {
         return true;
     }
     let mut others = mesh.members();
-    others.retain(|member| member.state != MemberState::Left && member.name != status.name);
+    others.retain(|member| member.state.is_live() && member.name != status.name);
     let inspector = &inspector;
     let answers = stream::iter(others).map(|member| async move {
         let summary = inspector.summary(&member.name, false).await;

@@ -127,7 +127,7 @@ impl InvalidateResponse {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct ConsumersResponse {
     pub(crate) schema: u32,
-    /// Whether every member has confirmed that it has no open cache of that name.
+    /// Whether every live member has confirmed that it has no open cache of that name.
     pub(crate) unused: bool,
 }
 

@@ -41,7 +41,7 @@ fn invalidate_list(agent: &Agent, flags: &[&str], input: &[u8]) -> Output {
 /// no caches.
 fn clean_stdout(output: &Output) -> String {
     let stderr = text(&output.stderr);
-    let is_clean = stderr.lines().all(|line| line.contains("no peer has opened a cache"));
+    let is_clean = stderr.lines().all(|line| line.contains("no live peer has opened a cache"));
     assert!(output.status.success() && is_clean, "{stderr}");
     text(&output.stdout)
 }

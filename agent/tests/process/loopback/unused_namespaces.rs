@@ -13,8 +13,8 @@ use crate::support::{TIMEOUT, loopback_agent, loopback_mesh, weft_at};
 fn warns(agent: &Agent, namespace: &str) -> bool {
     let args = ["invalidate", "-n", namespace, "42", "-o", "json"];
     let (code, stdout, stderr) = weft_at(agent.http(), &args);
-    assert!(code == 0 && !stdout.contains("no peer"), "{stdout}{stderr}");
-    stderr.contains(&format!("no peer has opened a cache named {namespace:?}"))
+    assert!(code == 0 && !stdout.contains("no live peer"), "{stdout}{stderr}");
+    stderr.contains(&format!("no live peer has opened a cache named {namespace:?}"))
 }
 
 /// Returns a name that causes the warning. On a busy machine, a check can time out.
@@ -63,6 +63,14 @@ fn invalidate_does_not_warn_while_a_peer_is_silent() {
     let agents = loopback_mesh(&["a", "b"]);
     let name = unused_name(&agents[0]);
     agents[1].pause();
-    assert!(!warns(&agents[0], &name));
+    assert!(!warns(&agents[0], &name) || agents[0].alive() == 1);
     agents[1].resume();
+}
+
+#[test]
+fn invalidate_warns_after_a_peer_was_declared_down() {
+    let mut agents = loopback_mesh(&["a", "b"]);
+    agents.remove(1).kill();
+    wait_until("b is down", TIMEOUT, || agents[0].alive() == 1);
+    assert!(unused_name(&agents[0]).starts_with("users-"));
 }
