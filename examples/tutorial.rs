@@ -62,5 +62,6 @@ async fn write(State(users): State<Cache<String>>, Path(id): Path<u32>, name: St
 }
 
 fn failed(error: impl Error) -> (StatusCode, String) {
-    (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"))
+    // A failed load has the database's error as its source.
+    (StatusCode::INTERNAL_SERVER_ERROR, format!("{}\n", error.source().unwrap_or(&error)))
 }
