@@ -77,7 +77,14 @@ fn changes_and_causal_messages_are_withheld_while_writing() {
 
 #[test]
 fn groups_arrive_in_one_update() {
-    let mut world = World::new(3, 2);
+    let runs = [3, 4, 5].map(update_sizes_under_loss);
+    // A lost first packet can hold back all groups, so that they arrive together.
+    assert!(runs.iter().any(|sizes| sizes.len() > 2), "{runs:?}");
+    assert!(runs.iter().flatten().all(|size| size % 20 == 0), "{runs:?}");
+}
+
+fn update_sizes_under_loss(seed: u64) -> Vec<usize> {
+    let mut world = World::new(seed, 2);
     degrade(&mut world.sim, 0.1);
     let mut batch = WriteBatch::default();
     for number in 0..1_000_u64 {
@@ -90,8 +97,7 @@ fn groups_arrive_in_one_update() {
     world.run_until("all groups arrive", 5 * SECOND, |world| {
         world.services[1].index[0].len() == 1_000
     });
-    let updates = &world.services[1].changes;
-    assert!(updates.len() > 2 && updates.iter().all(|changes| changes.len() % 20 == 0));
+    world.services[1].changes.iter().map(Vec::len).collect()
 }
 
 #[test]

@@ -124,6 +124,8 @@ impl Plan {
             peers: 3 + (self.seed % 3) as usize,
             regions: 1,
             loss: 0.0,
+            // A buffer that is shrunk to provoke overflows turns any reordering into a flush.
+            repeat_bytes: None,
             log_age: is_absence.then_some(2 * SECOND),
             ..self
         }

@@ -76,11 +76,9 @@ fn every_injected_bug_is_detected() {
     for &(name, bug) in BUGS {
         // A change to the protocol can outdate these seeds, which only costs time.
         let known = match bug {
-            StalenessBug::AnnouncesWithoutAck
-            | StalenessBug::NoInitialClear
-            | StalenessBug::RepeatsUnfenced => 1,
-            StalenessBug::SharesAfterRepeat | StalenessBug::IgnoresGaps => 2,
-            StalenessBug::FlushesUnrepeated => 6,
+            StalenessBug::RepeatsUnfenced => 1,
+            StalenessBug::IgnoresGaps => 2,
+            StalenessBug::AnnouncesWithoutAck | StalenessBug::FlushesUnrepeated => 6,
             _ => 0,
         };
         let mut seeds = [known].into_iter().chain(0..SEARCH_SEEDS);
