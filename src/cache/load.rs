@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use weft_cache::flight::{
-    Arrival, Brought, Caller, Flights, LoadFailure, Loads, Outcome, PATIENCE, Stall,
+    Arrival, Brought, Caller, Flights, HEDGE_AFTER, LoadFailure, Loads, Outcome, Stall,
 };
 use weft_cache::{EntryMeta, Store, Ticket, Usage};
 use weft_proto::id::KeyHash;
@@ -402,7 +402,7 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
             _ => self.note_stall(&format_args!(
                 "they take over {} s and are started again; check the source, or set \
                  `load_timeout` if that is normal",
-                PATIENCE.as_secs()
+                HEDGE_AFTER.as_secs()
             )),
         }
     }

@@ -21,9 +21,9 @@ use super::share::{Arrival, Share};
 use super::{Brought, Flight, LoadError, LoadFailure, Loads, Stall, Terms, alone, shard_of};
 
 /// The age at which a load without a timeout is hedged. Few queries behind a request take as long.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const HEDGE_AFTER: Duration = Duration::from_secs(5);
 /// Each further hedge waits twice as long, up to this, to spare a source that is overloaded.
-const PATIENCE_MAX: Duration = Duration::from_secs(30);
+const HEDGE_AFTER_MAX: Duration = Duration::from_secs(30);
 /// How long new callers keep an overdue load running. It doubles for the next one, so that a hung
 /// load releases its connection and yet a load of any duration can finish.
 const TENURE: Duration = Duration::from_secs(60);
@@ -92,7 +92,7 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
         if let Some(other) = Observer::find(cache, hash, key, |error| error == TypeId::of::<O>())
             && !cache.flights().is_loading::<E>(cache.store(), hash, key)
         {
-            let mut timer = self.timer(other.time_left(self.timeout.unwrap_or(PATIENCE)));
+            let mut timer = self.timer(other.time_left(self.timeout.unwrap_or(HEDGE_AFTER)));
             let mut ended = pin!(other.ended());
             poll_fn(|task| ready_if(ended.as_mut().poll(task).is_ready() || timer.is_due(task)))
                 .await;
@@ -265,30 +265,30 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
         let is_reliable = |Flight { terms, .. }: &&Flight<C::Value>| {
             !terms.is_borrowed || abandoned < ABANDONED_MAX || abandoned <= terms.abandoned
         };
-        let (share, lead, candidate, elder, patience, is_restart);
+        let (share, lead, candidate, elder, overdue_after, is_restart);
         if let Some(Flight { load, terms, .. }) = current.filter(is_reliable)
             && overdue.is_none()
             && let Some(joined) = load.upgrade()
         {
-            (share, lead, patience, is_restart) =
-                (joined, None, terms.patience, terms.abandoned > 0);
+            (share, lead, overdue_after, is_restart) =
+                (joined, None, terms.overdue_after, terms.abandoned > 0);
             candidate = Some(terms.handover.add(self.arrival.id));
             elder = terms.elder.as_ref().and_then(|(elder, _)| elder.upgrade());
             drop(table);
         } else {
-            let mut terms = Terms::with_patience(timeout.unwrap_or(PATIENCE));
+            let mut terms = Terms::new(timeout.unwrap_or(HEDGE_AFTER));
             (terms.is_borrowed, terms.abandoned) = (borrows, abandoned);
             let hedged = overdue.filter(|_| timeout.is_none());
             elder = hedged.and_then(|flight| hedge(flight, store.uptime(), &mut terms));
-            (candidate, patience, is_restart) = (None, terms.patience, abandoned > 0);
+            (candidate, overdue_after, is_restart) = (None, terms.overdue_after, abandoned > 0);
             let entered = Lead::enter(cache, table, (hash, flight_key), terms);
             (lead, share) = (Some(entered.0), entered.1);
         }
-        if timeout.is_none() && patience > PATIENCE {
+        if timeout.is_none() && overdue_after > HEDGE_AFTER {
             cache.report(Stall::Overdue);
         }
         self.elder = elder.map(Awaited::new).transpose()?;
-        let overdue_at = share.start.at.saturating_add(patience);
+        let overdue_at = share.start.at.saturating_add(overdue_after);
         Ok((Joined { load: Awaited::new(share)?, overdue_at, candidate, is_restart }, lead))
     }
 
@@ -311,7 +311,7 @@ fn hedge<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static>(
     now: Duration,
     terms: &mut Terms<V>,
 ) -> Option<Share<V, E>> {
-    terms.patience = overdue.terms.patience.saturating_mul(2).min(PATIENCE_MAX);
+    terms.overdue_after = overdue.terms.overdue_after.saturating_mul(2).min(HEDGE_AFTER_MAX);
     let (kept, tenure) = match &overdue.terms.elder {
         None => (None, TENURE),
         Some((it, tenure)) if now.saturating_sub(it.start.at) < *tenure => (it.upgrade(), *tenure),

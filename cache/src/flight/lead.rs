@@ -31,7 +31,7 @@ struct Registration<C: Loads> {
     start: Start,
     onset: Option<Onset>,
     /// The age from which dropping the load counts as its failure. `None` once it has a result.
-    patience: Option<Duration>,
+    overdue_after: Option<Duration>,
 }
 
 /// Tells the waiters if it is dropped before they have the load or its result.
@@ -53,12 +53,12 @@ impl<C: Loads> Lead<C> {
         if !table.error_types.contains(&flight_key.1) {
             table.error_types.push(flight_key.1);
         }
-        let (onset, patience) = (terms.onset.clone(), Some(terms.patience));
+        let (onset, overdue_after) = (terms.onset.clone(), Some(terms.overdue_after));
         let flight = Flight { load: share.downgrade(), terms, observers: Observers::default() };
         let _woken_after_unlocking = table.loads.insert(flight_key.clone(), flight);
         drop(table);
         let cache = Arc::clone(cache);
-        let registration = Registration { cache, hash, flight_key, start, onset, patience };
+        let registration = Registration { cache, hash, flight_key, start, onset, overdue_after };
         (Self { registration, promise: Promise(Some(share.load.downgrade())) }, share)
     }
 
@@ -112,7 +112,7 @@ impl<C: Loads> Registration<C> {
         };
         let result = id.run(load).await.unwrap_or(Err(LoadError::Panicked));
         store.loads.record_load(result.is_err(), self.age());
-        self.patience = None;
+        self.overdue_after = None;
         // No caller can join after this. Callers that joined after one of the value's tags was
         // invalidated must not use the value.
         drop(self);
@@ -128,7 +128,7 @@ impl<C: Loads> Registration<C> {
 
 impl<C: Loads> Drop for Registration<C> {
     fn drop(&mut self) {
-        if self.patience.is_some_and(|patience| self.age() >= patience) {
+        if self.overdue_after.is_some_and(|overdue_after| self.age() >= overdue_after) {
             self.cache.store().loads.record_load(true, self.age());
         }
         let mut table = self.cache.flights().shard(shard_of(self.hash));

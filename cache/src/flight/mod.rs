@@ -30,7 +30,7 @@ mod share;
 mod shared_future;
 
 #[doc(hidden)]
-pub use self::caller::{Caller, Outcome, PATIENCE};
+pub use self::caller::{Caller, HEDGE_AFTER, Outcome};
 use self::deadlock::LoadId;
 pub use self::deadlock::{Recursive, Wait};
 use self::handover::Handover;
@@ -125,7 +125,7 @@ struct Flight<V: Send + Sync + 'static> {
 /// How callers wait for a load. See `caller`.
 struct Terms<V: Send + Sync + 'static> {
     /// The age at which the load is overdue.
-    patience: Duration,
+    overdue_after: Duration,
     /// An overdue load of the key that waiters keep running, and up to what age.
     elder: Option<(WeakShare<V>, Duration)>,
     handover: Handover,
@@ -137,9 +137,9 @@ struct Terms<V: Send + Sync + 'static> {
 }
 
 impl<V: Send + Sync + 'static> Terms<V> {
-    fn with_patience(patience: Duration) -> Self {
+    fn new(overdue_after: Duration) -> Self {
         Self {
-            patience,
+            overdue_after,
             elder: None,
             handover: Handover::default(),
             is_borrowed: false,
@@ -159,7 +159,7 @@ impl<V: Send + Sync + 'static> Flight<V> {
     }
 
     fn is_overdue(&self, store: &Store<V>) -> bool {
-        store.uptime().saturating_sub(self.load.start.at) >= self.terms.patience
+        store.uptime().saturating_sub(self.load.start.at) >= self.terms.overdue_after
     }
 
     fn is_joinable(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
@@ -333,7 +333,7 @@ where
     {
         return share;
     }
-    let terms = Terms { onset, ..Terms::with_patience(Duration::MAX) };
+    let terms = Terms { onset, ..Terms::new(Duration::MAX) };
     let (lead, share) = Lead::enter(cache, table, (hash, flight_key), terms);
     lead.share(loader);
     share
@@ -397,7 +397,7 @@ impl<V: Send + Sync + 'static> Flights<V> {
             && (start.ticket.seq < store.latest_tag()
                 || store.uptime().saturating_sub(start.at) > max_age)
         {
-            terms.patience = Duration::ZERO;
+            terms.overdue_after = Duration::ZERO;
         }
     }
 

@@ -21,7 +21,7 @@ pub struct Observer<C: Loads> {
     flight_key: FlightKey,
     load: LoadId,
     started_at: Duration,
-    patience: Duration,
+    overdue_after: Duration,
     own_id: LoadId,
     _wait: Option<Wait>,
 }
@@ -47,18 +47,18 @@ impl<C: Loads> Observer<C> {
             flight.is_joinable(cache.store(), hash, key).then_some((flight_key, flight))
         })?;
         let (load, started_at) = (flight.load.start.id, flight.load.start.at);
-        let patience = flight.terms.patience;
+        let overdue_after = flight.terms.overdue_after;
         drop(table);
         let (cache, own_id) = (Arc::clone(cache), LoadId::new());
         let _wait = Wait::begin(load).ok()?;
-        Some(Self { cache, shard, flight_key, load, started_at, patience, own_id, _wait })
+        Some(Self { cache, shard, flight_key, load, started_at, overdue_after, own_id, _wait })
     }
 
     /// Returns the time until the load is overdue or reaches the age `limit`.
     #[doc(hidden)]
     pub fn time_left(&self, limit: Duration) -> Duration {
         let age = self.cache.store().uptime().saturating_sub(self.started_at);
-        self.patience.min(limit).saturating_sub(age)
+        self.overdue_after.min(limit).saturating_sub(age)
     }
 
     /// Waits until the load has finished, or was dropped or replaced.
