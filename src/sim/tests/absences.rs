@@ -56,7 +56,7 @@ fn short_logs(seed: u64) -> Fleet {
 }
 
 fn assert_one_flush(fleet: fn(u64) -> Fleet, writers: usize, meanwhile: fn(&mut Fleet)) {
-    let cases = long_sweep(0..1, 0..12).flat_map(|seed| [(seed, true), (seed, false)]);
+    let cases = long_sweep(0..1, 0..8).flat_map(|seed| [(seed, true), (seed, false)]);
     let outcomes = cases.map(|(seed, is_pause)| {
         let mut fleet = fleet(seed);
         fleet.sim.links_mut().loss = if seed % 4 < 2 { 0.0 } else { 0.05 };

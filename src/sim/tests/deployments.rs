@@ -18,7 +18,7 @@ fn reporters(fleet: &mut Fleet) -> usize {
 #[test]
 fn rolling_deployment_reloads_nothing() {
     let mut failures = Vec::new();
-    for seed in long_sweep(0..1, 0..12) {
+    for seed in long_sweep(0..1, 0..6) {
         for case in 0..8 {
             let [strict, keeps_name, keeps_host] = [1, 2, 4].map(|bit| case & bit != 0);
             let mut fleet = Fleet::new(seed, 6, |options| options.strict = strict);

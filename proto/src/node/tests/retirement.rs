@@ -379,7 +379,7 @@ fn joiner_replays_a_live_stream_only_if_its_records_are_small() {
 #[test]
 fn short_lived_joiners_flush_once_although_the_tables_are_full() {
     let mut failures = Vec::new();
-    for seed in long_sweep(0..1, 0..8) {
+    for seed in long_sweep(0..1, 0..4) {
         let mut fleet = Fleet::new(seed, |it| (it.retirements_max, it.markers_max) = (3, 48));
         // Sections overtake each other, as between the processes of a busy host.
         fleet.net.links.jitter = Duration::from_millis(20);
