@@ -46,7 +46,7 @@ impl Horizon {
     /// Returns the origins that have become replaced. Generations play no part, because the clock
     /// may have gone back.
     pub(crate) fn find_replaced(&self, streams: &Streams, now: Instant) -> Vec<Origin> {
-        if self.config.policy == Policy::Strict || !self.dirty || now < self.poll_timeout() {
+        if self.config.policy == Policy::Strict || !self.dirty {
             return Vec::new();
         }
         let mut silent = BTreeMap::<SocketAddr, Vec<_>>::new();

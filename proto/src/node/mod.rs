@@ -609,8 +609,10 @@ impl Node {
         if !self.lifecycle.has_left() {
             self.review_displaced(now);
             self.drive_introduction(now);
-            self.review_replacements(now);
-            self.drive_horizon(now);
+            if now.at >= self.horizon.poll_timeout() {
+                self.review_replacements(now);
+                self.drive_horizon(now);
+            }
         }
         self.finish_leaving(now);
     }
