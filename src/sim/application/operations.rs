@@ -16,6 +16,8 @@ use crate::sim::wake_flag::lock;
 const CATALOGUE: &str = "catalogue";
 /// The staleness bound that the manual's example uses.
 const BOUND: Duration = Duration::from_secs(5);
+/// The longest time between a crash and the restart.
+const DOWNTIME_MAX: Duration = SECOND;
 /// Long enough for a horizon that has stopped to exceed the bound.
 const OBSERVATION: Duration = Duration::from_secs(7);
 
@@ -40,7 +42,7 @@ pub(super) fn perform(fleet: &mut Fleet, operation: Operation) {
             let job = start_job(fleet);
             while fleet.sim.block_on(await_acks(&job, true)).is_none() {}
             fleet.sim.crash(PeerAt(job.id));
-            fleet.run_for(context.time(MS..SECOND));
+            fleet.run_for(context.time(MS..DOWNTIME_MAX));
             fleet.replace(&job);
         }
         Operation::Absence => {
@@ -80,9 +82,13 @@ fn run_job(fleet: &mut Fleet, records: usize) {
 async fn read_catalogue(service: Arc<Service>, operation: Operation) {
     service.mesh.ready().await;
     let builder = service.mesh.cache_builder::<()>(CATALOGUE).capacity(64);
-    // An absent peer cannot keep a bound.
-    let builder =
-        if operation == Operation::Absence { builder } else { builder.max_staleness(BOUND) };
+    let builder = match operation {
+        // An absent peer cannot keep a bound.
+        Operation::Absence => builder,
+        // Under any name, the quiet period begins only at the restart.
+        Operation::Restart => builder.max_staleness(BOUND + DOWNTIME_MAX),
+        Operation::CutLink | Operation::Deployment => builder.max_staleness(BOUND),
+    };
     let (cache, context) = (builder.build().expect("valid settings"), &service.context);
     loop {
         for key in 0..2 {
