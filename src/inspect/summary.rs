@@ -152,7 +152,8 @@ fn p99_us(times: &Times) -> Option<u64> {
 
 /// Reports a horizon that has stopped or never started, whatever the cause.
 pub(super) fn stalled(horizon: &HorizonStatus, view: &View) -> Option<Finding> {
-    if horizon.age.unwrap_or(Duration::from_millis(view.status.uptime_ms)) <= STALLED_AFTER {
+    let uptime = Duration::from_millis(view.status.uptime_ms);
+    if horizon.age.unwrap_or(uptime) <= STALLED_AFTER {
         return None;
     }
     // Forwarded proofs share one age, so a live member with the oldest need not be the cause.

@@ -88,7 +88,7 @@ fn update_sizes_under_loss(seed: u64) -> Vec<usize> {
     degrade(&mut world.sim, 0.1);
     let mut batch = WriteBatch::default();
     for number in 0..1_000_u64 {
-        batch.set(0, &number.to_be_bytes(), &noise(number, 200), PLAIN).unwrap();
+        batch.set(0, &number.to_be_bytes(), &noise(number, 200), PLAIN).expect("a valid entry");
         if number % 20 == 19 {
             batch.end_group();
         }

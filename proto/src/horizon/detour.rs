@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use super::Horizon;
 use super::aggregators::{aggregators, helpers, part_of, period_for};
+use super::bugs::Bugs;
 use super::links::CHECKS_MAX;
 use crate::id::{Origin, PeerId};
 use crate::time::Instant;
@@ -39,9 +40,7 @@ pub(super) struct Detours {
     next: Option<(Step, Instant)>,
     /// The parts that the round's regular queries requested, by recipient.
     requested: BTreeMap<PeerId, u32>,
-    /// An injected bug: a helper vouches for its part before the origins have replied.
-    #[cfg(feature = "planted")]
-    vouches_early: bool,
+    bugs: Bugs,
 }
 
 impl Detours {
@@ -124,8 +123,7 @@ impl Horizon {
                     self.extra_queries.insert(peer);
                 }
             }
-            #[cfg(feature = "planted")]
-            if self.detours.vouches_early {
+            if self.detours.bugs.vouches_early() {
                 self.tracked.values_mut().for_each(|it| it.latest = it.latest.max(Some(now)));
             }
         }
@@ -133,7 +131,7 @@ impl Horizon {
 
     #[cfg(feature = "planted")]
     pub(crate) const fn vouch_early(&mut self) {
-        self.detours.vouches_early = true;
+        self.detours.bugs.vouches_early = true;
     }
 
     pub(super) fn select_aggregators(&mut self, own: PeerId) {

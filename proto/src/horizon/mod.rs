@@ -17,6 +17,7 @@
 //! This module sends nothing itself, and knows only the length of the driver's queue.
 
 mod aggregators;
+mod bugs;
 mod departed;
 mod detour;
 mod displaced;

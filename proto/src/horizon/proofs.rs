@@ -4,9 +4,9 @@
 //! before that instant is at or below the head. A proof can be relayed at once, and advances the
 //! watermark as soon as its head is applied locally.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::replaced::Tenancy;
 use crate::id::Seq;
 use crate::limits::{LOST_MEMBER_AGE, PROOFS_WAITING_MAX};
 use crate::time::Instant;
@@ -46,6 +46,18 @@ pub(super) struct StreamProofs {
     /// When a newer generation of the origin became known.
     pub(super) superseded_since: Option<Instant>,
     pub(super) tenancy: Tenancy,
+}
+
+/// An origin's use of its address.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tenancy {
+    /// The advertised address, and when the origin last became a member there.
+    pub(super) address: Option<(SocketAddr, Instant)>,
+    pub(super) replaced_at: Option<Instant>,
+}
+
+impl Tenancy {
+    const UNKNOWN: Self = Self { address: None, replaced_at: None };
 }
 
 impl StreamProofs {

@@ -12,18 +12,6 @@ use crate::id::{Origin, PeerId};
 use crate::stream::Streams;
 use crate::time::Instant;
 
-/// An origin's use of its address.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Tenancy {
-    /// The advertised address, and when the origin last became a member there.
-    pub(super) address: Option<(SocketAddr, Instant)>,
-    replaced_at: Option<Instant>,
-}
-
-impl Tenancy {
-    pub(super) const UNKNOWN: Self = Self { address: None, replaced_at: None };
-}
-
 impl StreamProofs {
     pub(super) fn is_replaced(&self) -> bool {
         self.closed.is_none() && self.tenancy.replaced_at > self.latest
