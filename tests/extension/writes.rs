@@ -94,6 +94,8 @@ fn update_sizes_under_loss(seed: u64) -> Vec<usize> {
         }
     }
     world.write(0, batch);
+    // Polls between the packets, so that a partial group would show.
+    (0..500).for_each(|_| world.tick(SECOND / 50_000));
     world.run_until("all groups arrive", 5 * SECOND, |world| {
         world.services[1].index[0].len() == 1_000
     });

@@ -48,7 +48,8 @@ fn regions_guide_forwards_an_invalidation() {
     for step in setup {
         hosts.step(step);
     }
-    hosts.on("a").wait_for_success("weft regions | grep -w connected");
+    // Until the import has begun and has an age, its first flush would cover the key.
+    hosts.on("a").wait_for_success("weft regions --agent 127.0.0.1:7981 | grep '[0-9]  connected'");
     let watcher = hosts.on("a").start(&watch.command, "watching us");
     hosts.step(invalidate);
     watcher.wait_for("users key #5bc58f8dc5fa9499 from eu");
