@@ -69,8 +69,8 @@ fn expression(code: &str) -> String {
         }
     });
     // Concurrent tests must not meet on the default ports.
-    let code =
-        parts.collect::<String>().replace(".env()", ".env().bind(([127, 0, 0, 1], 0).into())");
+    let placed = r#".env().bind(([127, 0, 0, 1], 0).into()).seed(crate::places::get("WEFT_SEED"))"#;
+    let code = parts.collect::<String>().replace(".env()", placed);
     let name = function(code.rsplit_once("async fn "));
     let code = code.replace(&format!("async fn {name}("), &format!("pub(super) async fn {name}("));
     format!("{{ mod example {{\n{code}\n}} example::{name} }}")

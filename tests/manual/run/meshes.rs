@@ -9,11 +9,10 @@ use weft_test_support::wait_until;
 
 use crate::{ANY_PORT, DEADLINE, peer, places, start};
 
-/// Starts the seed that the examples join, and makes them bind a free port.
+/// Starts the seed that the examples join.
 fn seed() -> Mesh {
     let seed = block_on(start(peer()));
-    places::set("127.0.0.1:7946", ANY_PORT);
-    places::set("127.0.0.1:7947", seed.status().addr);
+    places::set("WEFT_SEED", seed.status().addr);
     seed
 }
 
