@@ -67,14 +67,14 @@ const AGE_PRECISION: Duration = Duration::from_millis(50);
 /// The maximum length of the error message in a response.
 const ERROR_BYTES_MAX: usize = 1_024;
 
-/// What the caller that starts a load needs from another peer.
+/// The freshness that a load requires of a value from another peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Demand {
     /// A value that is newer than the cached one.
     Newer,
-    /// The same, after one further load at most.
+    /// Like `Newer`, for a caller that has already waited for one load.
     Retry,
-    /// A value that is not from its cache.
+    /// A newly loaded value, even if the other peer has one cached.
     Reload,
 }
 
@@ -323,7 +323,7 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
 
     /// Responds to another peer's request with the cached value, or with the result of `load`.
     ///
-    /// `load` joins or starts one load. It receives the key, what to ask of a further peer,
+    /// `load` joins or starts one load. It receives the key, its [`Demand`] on a further peer,
     /// and the moment for which its value must be usable.
     pub(super) async fn respond<L>(
         &self,

@@ -85,7 +85,7 @@ impl<T: Clone + Send + 'static> SharedFuture<T> {
         self.release(Progress::Done(output));
     }
 
-    /// Ends [`Progress::Polling`], and wakes the callers that arrived meanwhile.
+    /// Ends [`Progress::Polling`], and wakes the callers that arrived during the poll.
     fn release(&self, progress: Progress<T>) {
         let mut locked = lock(&self.shared.state);
         locked.progress = progress;

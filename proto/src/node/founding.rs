@@ -9,7 +9,7 @@ use super::Node;
 use super::lifecycle::JOIN_TIMEOUT;
 use crate::time::{Instant, Now};
 
-/// What a peer has seen before joining.
+/// The evidence that no mesh existed before this peer started.
 #[derive(Debug)]
 pub(super) struct Founding {
     started_at: Instant,
