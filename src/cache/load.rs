@@ -320,6 +320,21 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let value = self.load_with_old_tags(hash, key, loader).await?;
         Ok(Loaded { value, stale: None })
     }
+
+    /// Calls `read` with the value of `key`, even a stale one, without counting a hit or a miss.
+    ///
+    /// The Python package runs its own loads, and falls back on this value if one fails.
+    #[doc(hidden)]
+    pub fn with_fallback<R>(&self, key: &[u8], read: impl FnOnce(&V) -> Option<R>) -> Option<R> {
+        let store = &self.shared.store;
+        store.peek_stale(self.shared.hash(key), key, |entry, is_stale| {
+            read(entry.value()).inspect(|_| {
+                if is_stale {
+                    store.count_stale();
+                }
+            })
+        })?
+    }
 }
 
 impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
