@@ -1,5 +1,7 @@
 //! The entries of one cache: lookups, fills and invalidations.
 
+use std::sync::atomic::AtomicIsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -7,21 +9,35 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use weft::invalidation::AckError;
-use weft::{EntryOptions, Invalidate, Mesh};
+use weft::{CacheBuilder, EntryOptions, Invalidate, Mesh};
 
 use crate::MeshError;
 use crate::handle::Handle;
 use crate::process::{self, Object};
-use crate::raw::StaticRef;
+use crate::raw::{StaticRef, callback};
 
 /// The owner of values that belong to no decorated function. As a reader, it accepts any value.
 const ANY_OWNER: u64 = 0;
 
+/// The open transactions of this process that have written. The GIL orders its accesses.
+static WRITERS: AtomicIsize = AtomicIsize::new(0);
+
 #[derive(Clone)]
 struct Value {
     object: Object,
-    /// The function that returned it. Two templates can give the same key for some arguments.
+    /// Identifies the function that returned it, and the variant of its arguments. Other calls can
+    /// have the same key.
     owner: u64,
+}
+
+/// See `Options` in `weft_mesh/_table.py`.
+#[derive(FromPyObject)]
+struct Options {
+    capacity: usize,
+    ttl: Option<Duration>,
+    max_staleness: Option<Duration>,
+    repeat_after: Option<Duration>,
+    grace: Option<Duration>,
 }
 
 /// A cache's settings, and its table in the latest peer.
@@ -31,9 +47,9 @@ struct Value {
 #[pyclass(frozen, module = "weft_mesh._native")]
 pub(crate) struct Store {
     name: String,
-    capacity: usize,
-    ttl: Option<Duration>,
-    max_staleness: Option<Duration>,
+    options: Options,
+    /// Returns whether the caller is in a transaction that has written.
+    has_written: Py<PyAny>,
     /// Turns a stored value into a copy of the original.
     decode: Option<Py<PyAny>>,
     table: StaticRef<weft::Cache<Value>>,
@@ -43,8 +59,17 @@ pub(crate) struct Store {
 #[pyclass(module = "weft_mesh._native")]
 pub(crate) struct Reservation {
     permit: Option<weft::cache::Reservation<Value>>,
-    owner: u64,
-    options: EntryOptions,
+}
+
+/// The source of reservations that date from the start of a transaction.
+#[pyclass(frozen, module = "weft_mesh._native")]
+pub(crate) struct Reservations(weft::cache::Reservations<Value>);
+
+impl Value {
+    #[inline(always)]
+    fn read<'py>(&self, py: Python<'py>, owner: u64) -> Option<Bound<'py, PyAny>> {
+        (self.owner == owner || owner == ANY_OWNER).then(|| self.object.get(py)).flatten()
+    }
 }
 
 #[pymethods]
@@ -52,12 +77,11 @@ impl Store {
     #[new]
     fn new(
         name: String,
-        capacity: usize,
-        ttl: Option<Duration>,
-        max_staleness: Option<Duration>,
+        options: Options,
+        has_written: Py<PyAny>,
         decode: Option<Py<PyAny>>,
     ) -> Self {
-        Self { name, capacity, ttl, max_staleness, decode, table: StaticRef::new() }
+        Self { name, options, has_written, decode, table: StaticRef::new() }
     }
 
     /// Switches to the table in `peer`. Each previous one is empty, and its shell is leaked.
@@ -78,33 +102,51 @@ impl Store {
         Ok(self.lookup(default.py(), key.as_bytes(), owner)?.unwrap_or(default))
     }
 
+    /// Like `get`, but also in a transaction that has written.
+    fn get_committed<'py>(
+        &self,
+        key: &str,
+        owner: u64,
+        default: Bound<'py, PyAny>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        Ok(self.read(default.py(), key.as_bytes(), owner)?.unwrap_or(default))
+    }
+
+    /// Like `get_committed`, but also returns an expired value during its grace period.
+    fn get_fallback<'py>(
+        &self,
+        key: &str,
+        owner: u64,
+        default: Bound<'py, PyAny>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let found = self.table()?.with_fallback(key.as_bytes(), |it| it.read(default.py(), owner));
+        Ok(self.decoded(found)?.unwrap_or(default))
+    }
+
     /// Returns whether a value is stored, without counting a hit or a miss.
     fn contains(&self, key: &str) -> bool {
         self.table.get().is_some_and(|table| table.state(key).can_read())
     }
 
-    fn reserve(
-        &self,
-        py: Python<'_>,
-        key: &str,
-        owner: u64,
-        tags: Vec<String>,
-    ) -> PyResult<Reservation> {
+    fn reserve(&self, py: Python<'_>, key: &str) -> PyResult<Reservation> {
         process::catch_up(py)?;
-        let options = tags.iter().fold(EntryOptions::new(), EntryOptions::tag);
-        Ok(Reservation { permit: Some(self.table()?.reserve(key)), owner, options })
+        Ok(Reservation { permit: Some(self.table()?.reserve(key)) })
     }
 
-    fn invalidate_keys(&self, keys: Vec<String>) -> PyResult<()> {
-        publish(self.table()?.invalidate_keys(&keys))
+    fn reserve_any(&self) -> PyResult<Reservations> {
+        Ok(Reservations(self.table()?.reserve_any()))
     }
 
-    fn invalidate_tag(&self, tag: &str) -> PyResult<()> {
-        publish(self.table()?.invalidate_tag(tag))
+    fn invalidate_keys(&self, keys: Vec<String>, is_in_doubt: bool) -> PyResult<()> {
+        publish(self.table()?.invalidate_keys(&keys), is_in_doubt)
     }
 
-    fn invalidate_all(&self) -> PyResult<()> {
-        publish(self.table()?.invalidate_all())
+    fn invalidate_tag(&self, tag: &str, is_in_doubt: bool) -> PyResult<()> {
+        publish(self.table()?.invalidate_tag(tag), is_in_doubt)
+    }
+
+    fn invalidate_all(&self, is_in_doubt: bool) -> PyResult<()> {
+        publish(self.table()?.invalidate_all(), is_in_doubt)
     }
 
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
@@ -133,27 +175,49 @@ impl Store {
         key: &[u8],
         owner: u64,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        if WRITERS.load(Relaxed) > 0 && self.is_bypassed(py)? {
+            return Ok(None);
+        }
+        self.read(py, key, owner)
+    }
+
+    #[cold]
+    fn is_bypassed(&self, py: Python<'_>) -> PyResult<bool> {
+        callback::call(self.has_written.bind(py), [])?.is_truthy()
+    }
+
+    #[inline(always)]
+    fn read<'py>(
+        &self,
+        py: Python<'py>,
+        key: &[u8],
+        owner: u64,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
         process::catch_up(py)?;
         let Some(table) = self.table.get() else { return Ok(None) };
-        let found = table.with(key, |entry| {
-            let value = entry.value();
-            (value.owner == owner || owner == ANY_OWNER).then(|| value.object.get(py)).flatten()
-        });
-        match (found.flatten(), &self.decode) {
-            (Some(stored), Some(decode)) => decode.bind(py).call1((stored,)).map(Some),
+        self.decoded(table.with(key, |entry| entry.value().read(py, owner)).flatten())
+    }
+
+    #[inline(always)]
+    fn decoded<'py>(
+        &self,
+        found: Option<Bound<'py, PyAny>>,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        match (found, &self.decode) {
+            (Some(stored), Some(decode)) => {
+                callback::call(decode.bind(stored.py()), [&stored]).map(Some)
+            }
             (found, _) => Ok(found),
         }
     }
 
     fn build(&self, mesh: &Mesh) -> Result<weft::Cache<Value>, weft::CacheError> {
-        let mut builder = mesh.cache_builder(&self.name).capacity(self.capacity);
-        if let Some(ttl) = self.ttl {
-            builder = builder.time_to_live(ttl);
-        }
-        if let Some(max) = self.max_staleness {
-            builder = builder.max_staleness(max);
-        }
-        builder.build()
+        let Options { capacity, ttl, max_staleness, repeat_after, grace } = self.options;
+        let builder = mesh.cache_builder(&self.name).capacity(capacity);
+        let builder = ttl.into_iter().fold(builder, CacheBuilder::time_to_live);
+        let builder = max_staleness.into_iter().fold(builder, CacheBuilder::max_staleness);
+        let builder = repeat_after.into_iter().fold(builder, CacheBuilder::repeat_after);
+        grace.into_iter().fold(builder, CacheBuilder::grace).build()
     }
 
     fn table(&self) -> PyResult<&'static weft::Cache<Value>> {
@@ -169,20 +233,47 @@ impl Reservation {
     }
 
     /// Stores the value, and returns whether it was accepted. `ttl` replaces the cache's.
-    #[pyo3(signature = (value, ttl = None))]
-    fn fill(&mut self, value: Py<PyAny>, ttl: Option<Duration>) -> bool {
-        let options = ttl.into_iter().fold(std::mem::take(&mut self.options), EntryOptions::ttl);
-        let value = Value { object: Object::new(value), owner: self.owner };
+    fn fill(
+        &mut self,
+        value: Py<PyAny>,
+        owner: u64,
+        tags: Vec<String>,
+        ttl: Option<Duration>,
+    ) -> bool {
+        let options = tags.iter().fold(EntryOptions::new(), EntryOptions::tag);
+        let options = ttl.into_iter().fold(options, EntryOptions::ttl);
+        let value = Value { object: Object::new(value), owner };
         self.permit.take().is_some_and(|permit| permit.fill_with_options(value, &options))
     }
 }
 
-/// Applies an invalidation here and queues it, without blocking.
+#[pymethods]
+impl Reservations {
+    fn of(&self, key: &str) -> Reservation {
+        Reservation { permit: Some(self.0.of(key)) }
+    }
+}
+
+/// Adds to the number of transactions that have written. While it is zero, hits run no Python code.
+#[pyfunction]
+pub(crate) fn count_writers(change: isize) {
+    WRITERS.fetch_add(change, Relaxed);
+}
+
+/// Applies an invalidation here and queues it, without blocking. If its commit is in doubt, the
+/// library publishes it again later.
 ///
 /// A wait for zero peers marks the record as urgent. Receivers would otherwise delay by 5 ms the
 /// acknowledgement that the caller waits for next. If the queue is full, dropping the wait still
 /// publishes, if necessary for the whole namespace.
-fn publish<K: AsRef<[u8]> + Send>(invalidation: Invalidate<'_, K>) -> PyResult<()> {
+fn publish<K: AsRef<[u8]> + Send>(
+    invalidation: Invalidate<'_, K>,
+    is_in_doubt: bool,
+) -> PyResult<()> {
+    if is_in_doubt {
+        drop(invalidation.repeat_on_drop());
+        return Ok(());
+    }
     let mut wait = invalidation.acked(0).publish_regardless().into_future();
     match wait.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(Err(AckError::Publish(error))) => {

@@ -3,18 +3,30 @@
 use pyo3::gc::{PyTraverseError, PyVisit};
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyString, PyTuple};
+use pyo3::types::{PyDict, PyInt, PyString, PyTuple};
 
 use crate::cache::Store;
 use crate::key::{Call, Template};
+use crate::raw::callback;
 
 #[pyclass(frozen, subclass, module = "weft_mesh._native")]
 pub(crate) struct Function {
     store: Py<Store>,
-    key: Py<Template>,
+    /// `None` if Python code must derive the key of every call.
+    key: Option<Py<Template>>,
+    signature: Signature,
     owner: u64,
     /// A coroutine looks its key up when it is awaited, which may be much later than the call.
     is_async: bool,
+}
+
+/// The calls in which the template finds its arguments. See `weft_mesh/_signatures.py`.
+#[derive(FromPyObject)]
+struct Signature {
+    positional_max: usize,
+    /// For each parameter, the most positional arguments with which it can be given by name.
+    keywords: Py<PyDict>,
+    ignores_other_keywords: bool,
 }
 
 /// A function that is bound to an instance. Unlike Python's own bound methods, it can pass the
@@ -30,8 +42,14 @@ struct Method {
 #[pymethods]
 impl Function {
     #[new]
-    const fn new(store: Py<Store>, key: Py<Template>, owner: u64, is_async: bool) -> Self {
-        Self { store, key, owner, is_async }
+    const fn new(
+        store: Py<Store>,
+        key: Option<Py<Template>>,
+        signature: Signature,
+        owner: u64,
+        is_async: bool,
+    ) -> Self {
+        Self { store, key, signature, owner, is_async }
     }
 
     #[pyo3(signature = (*args, **kwargs))]
@@ -49,7 +67,23 @@ impl Function {
         _owner: &Bound<'py, PyAny>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let Some(instance) = instance else { return Ok(slf.into_any()) };
-        Bound::new(slf.py(), Method { function: slf.unbind(), instance }).map(Bound::into_any)
+        let (py, method) = (slf.py(), Method { function: slf.unbind(), instance });
+        callback::allocate(py, || Bound::new(py, method)).map(Bound::into_any)
+    }
+}
+
+impl Signature {
+    #[inline(always)]
+    fn accepts(&self, call: Call<'_, '_>) -> bool {
+        let count = call.args.len() + usize::from(call.receiver.is_some());
+        count <= self.positional_max && call.kwargs.is_none_or(|it| self.accepts_named(count, it))
+    }
+
+    fn accepts_named(&self, positional: usize, kwargs: &Bound<'_, PyDict>) -> bool {
+        kwargs.iter().all(|(name, _)| match self.keywords.bind(name.py()).get_item(name) {
+            Ok(Some(max)) => max.extract().is_ok_and(|max: isize| positional.cast_signed() <= max),
+            _ => self.ignores_other_keywords,
+        })
     }
 }
 
@@ -66,7 +100,9 @@ impl Method {
     }
 
     fn __getattr__<'py>(&self, name: &Bound<'py, PyString>) -> PyResult<Bound<'py, PyAny>> {
-        self.function.bind(name.py()).call_method1("_method_attribute", (&self.instance, name))
+        let py = name.py();
+        let get = callback::getattr(self.function.bind(py), intern!(py, "_method_attribute"))?;
+        callback::call(&get, [self.instance.bind(py), name])
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<impl IntoPyObject<'py> + use<'py>> {
@@ -88,31 +124,40 @@ impl Method {
     }
 }
 
+impl Drop for Method {
+    fn drop(&mut self) {
+        Python::try_attach(|py| {
+            callback::release(std::mem::replace(&mut self.instance, py.None()).into_bound(py));
+        });
+    }
+}
+
 #[inline(always)]
 fn call<'py>(function: &Bound<'py, Function>, call: Call<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
-    let Function { store, key: template, owner, is_async } = function.get();
-    template.get().with_text(call, |key| {
-        if !is_async && let Some(value) = store.get().lookup(function.py(), key, *owner)? {
+    let Function { store, key, signature, owner, is_async } = function.get();
+    let Some(template) = key.as_ref().filter(|_| signature.accepts(call)) else {
+        return load(function, call, None, *owner);
+    };
+    template.get().with_text(call, |key, variant| {
+        let owner = owner ^ variant;
+        if !is_async && let Some(value) = store.get().lookup(function.py(), key, owner)? {
             return Ok(value);
         }
-        load(function, key, call)
+        load(function, call, Some(key), owner)
     })
 }
 
 #[cold]
 fn load<'py>(
     function: &Bound<'py, Function>,
-    key: &[u8],
     Call { receiver, args, kwargs }: Call<'_, 'py>,
+    key: Option<&[u8]>,
+    owner: u64,
 ) -> PyResult<Bound<'py, PyAny>> {
     let py = function.py();
-    let args = match receiver {
-        Some(receiver) => {
-            let all: Vec<_> = std::iter::once(receiver.clone()).chain(args).collect();
-            PyTuple::new(py, all)?
-        }
-        None => args.clone(),
-    };
-    let kwargs = kwargs.cloned().unwrap_or_else(|| PyDict::new(py));
-    function.call_method1(intern!(py, "_load"), (PyString::from_bytes(py, key)?, args, kwargs))
+    let key = key.map(|key| PyString::from_bytes(py, key)).transpose()?;
+    let (key, owner) = (key.into_pyobject(py)?, PyInt::new(py, owner));
+    let (receiver, kwargs) = (receiver.into_pyobject(py)?, kwargs.into_pyobject(py)?);
+    let load = callback::getattr(function, intern!(py, "_load"))?;
+    callback::call(&load, [&receiver, args, &kwargs, &key, &owner])
 }

@@ -1,16 +1,19 @@
 //! Formats arguments as keys and tags. `weft_mesh/_templates.py` parses the templates.
 
-use pyo3::exceptions::{PyTypeError, PyValueError};
+use std::sync::OnceLock;
+
+use pyo3::exceptions::PyTypeError;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBool, PyDict, PyInt, PyString, PyTuple};
 use smallvec::SmallVec;
+
+use crate::raw::callback;
 
 /// The text of `None`, as in PostgreSQL's `COPY`.
 const NONE: &str = "\\N";
 
-static TYPES: PyOnceLock<Types> = PyOnceLock::new();
+static UUID: OnceLock<Py<PyAny>> = OnceLock::new();
 
 /// UTF-8 text. Most keys fit without an allocation.
 type Text = SmallVec<[u8; 128]>;
@@ -31,12 +34,14 @@ pub(crate) struct Template {
     fields: Vec<Field>,
     /// The characters that are escaped in values. Empty unless there are several fields.
     escaped: Vec<char>,
+    /// Returns the text and the variant of a value. See `weft_mesh/_keys.py`.
+    describe: Py<PyAny>,
 }
 
 #[derive(FromPyObject)]
 struct Field {
     /// The field as the template spells it.
-    label: String,
+    label: Py<PyString>,
     parameter: Py<PyString>,
     /// `None` for a keyword-only parameter.
     position: Option<usize>,
@@ -47,49 +52,48 @@ struct Field {
     suffix: String,
 }
 
-struct Types {
-    uuid: Py<PyAny>,
-    date: Py<PyAny>,
-    datetime: Py<PyAny>,
-}
-
 #[pymethods]
 impl Template {
     #[new]
-    const fn new(prefix: String, fields: Vec<Field>, escaped: Vec<char>) -> Self {
-        Self { prefix, fields, escaped }
+    const fn new(
+        prefix: String,
+        fields: Vec<Field>,
+        escaped: Vec<char>,
+        describe: Py<PyAny>,
+    ) -> Self {
+        Self { prefix, fields, escaped, describe }
     }
 
-    fn format<'py>(
-        &self,
-        args: &Bound<'py, PyTuple>,
-        kwargs: Option<&Bound<'py, PyDict>>,
-    ) -> PyResult<Bound<'py, PyString>> {
-        let call = Call { receiver: None, args, kwargs };
-        self.with_text(call, |text| PyString::from_bytes(args.py(), text))
+    /// Returns the text and the variant for arguments that are given by name.
+    fn format<'py>(&self, named: &Bound<'py, PyDict>) -> PyResult<Bound<'py, PyTuple>> {
+        let py = named.py();
+        let call = Call { receiver: None, args: &PyTuple::empty(py), kwargs: Some(named) };
+        self.with_text(call, |text, variant| {
+            callback::allocate(py, || (PyString::from_bytes(py, text)?, variant).into_pyobject(py))
+        })
     }
 }
 
 impl Template {
-    /// Calls `read` with the UTF-8 text for a call.
+    /// Calls `read` with the UTF-8 text and the variant for a call.
     #[inline(always)]
     pub(crate) fn with_text<R>(
         &self,
         call: Call<'_, '_>,
-        read: impl FnOnce(&[u8]) -> PyResult<R>,
+        read: impl FnOnce(&[u8], u64) -> PyResult<R>,
     ) -> PyResult<R> {
         let (mut digits, mut out) = (itoa::Buffer::new(), Text::new());
         let Some(field) = self.sole_field() else {
-            self.write(call, &mut out)?;
-            return read(&out);
+            let variant = self.write(call, &mut out)?;
+            return read(&out, variant);
         };
         // Most keys are one number or string, which needs no copy.
         let value = field.value(call)?;
-        let text = match plain_text(&value, &mut digits) {
-            Some(text) if !text.starts_with('\\') => text.as_bytes(),
-            _ => self.write_value(field, &value, &mut out).map(|()| &*out)?,
+        let (text, variant) = match plain_text(&value, &mut digits) {
+            Some(text) if !text.starts_with('\\') => (text.as_bytes(), 0),
+            _ => self.write_value(field, &value, &mut out).map(|variant| (&*out, variant))?,
         };
-        read(text)
+        read(text, variant)
     }
 
     #[inline]
@@ -100,23 +104,46 @@ impl Template {
         }
     }
 
-    fn write(&self, call: Call<'_, '_>, out: &mut Text) -> PyResult<()> {
+    fn write(&self, call: Call<'_, '_>, out: &mut Text) -> PyResult<u64> {
+        let mut variant = 0_u64;
         append(&self.prefix, out);
         for field in &self.fields {
-            self.write_value(field, &field.value(call)?, out)?;
+            variant = variant.rotate_left(1) ^ self.write_value(field, &field.value(call)?, out)?;
             append(&field.suffix, out);
         }
-        Ok(())
+        Ok(variant)
     }
 
     #[inline]
-    fn write_value(&self, field: &Field, value: &Bound<'_, PyAny>, out: &mut Text) -> PyResult<()> {
+    fn write_value(
+        &self,
+        field: &Field,
+        value: &Bound<'_, PyAny>,
+        out: &mut Text,
+    ) -> PyResult<u64> {
         match plain_text(value, &mut itoa::Buffer::new()) {
             Some(text) => self.escape(text, out),
             None if value.is_none() => append(NONE, out),
-            None => self.escape(&key_text(&field.label, value)?, out),
+            None => return self.write_other(field, value, out),
         }
-        Ok(())
+        Ok(0)
+    }
+
+    fn write_other(
+        &self,
+        field: &Field,
+        value: &Bound<'_, PyAny>,
+        out: &mut Text,
+    ) -> PyResult<u64> {
+        let py = value.py();
+        let (text, variant) = match simple_text(value)? {
+            Some(text) => (text, 0),
+            None => {
+                callback::call(self.describe.bind(py), [field.label.bind(py), value])?.extract()?
+            }
+        };
+        self.escape(&text, out);
+        Ok(variant)
     }
 
     /// Appends a value, so that no two strings give the same key, nor that of `None`.
@@ -154,7 +181,8 @@ impl Field {
     #[inline(always)]
     fn follow<'py>(&self, mut value: Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
         for attribute in &self.attributes {
-            value = value.getattr(attribute)?;
+            let next = callback::getattr(&value, attribute.bind(value.py()))?;
+            callback::release(std::mem::replace(&mut value, next));
         }
         Ok(value)
     }
@@ -166,15 +194,6 @@ impl Field {
             PyTypeError::new_err(format!("missing required argument: '{}'", self.parameter))
         })
     }
-}
-
-/// Looks up the accepted types now, because a fork could interrupt a later import.
-pub(crate) fn import_types(py: Python<'_>) -> PyResult<()> {
-    let import = |module, name| py.import(module)?.getattr(name).map(Bound::unbind);
-    let (date, datetime) = (import("datetime", "date")?, import("datetime", "datetime")?);
-    let uuid = import("uuid", "UUID")?;
-    TYPES.get_or_init(py, || Types { uuid, date, datetime });
-    Ok(())
 }
 
 #[inline]
@@ -193,41 +212,30 @@ fn plain_text<'a>(value: &'a Bound<'_, PyAny>, digits: &'a mut itoa::Buffer) -> 
     value.cast_exact::<PyString>().ok()?.to_str().ok()
 }
 
-/// Returns the text of a value, without escaping. `label` names it in errors.
+/// Returns the text of a `str`, `int`, `bool`, `UUID` or `None`, without escaping.
+/// `weft_mesh/_keys.py` handles all other values.
 #[pyfunction]
-pub(crate) fn key_text(label: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
-    if let Some(text) = plain_text(value, &mut itoa::Buffer::new()) {
-        return Ok(text.to_owned());
-    }
-    if value.is_none() {
-        return Ok(NONE.to_owned());
-    }
-    if let Ok(text) = value.cast::<PyString>() {
-        return text.to_str().map(str::to_owned).map_err(|error| {
-            PyValueError::new_err(format!("cannot use `{label}` in a key: {error}"))
-        });
-    }
+pub(crate) fn simple_text(value: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
     let py = value.py();
-    let types = TYPES.get(py).expect("invariant: the module has been initialised");
-    if let Ok(flag) = value.cast::<PyBool>() {
-        return Ok(flag.is_true().to_string());
+    if let Ok(text) = value.cast::<PyString>() {
+        return Ok(text.to_str().ok().map(str::to_owned));
     }
-    if value.is_instance(types.uuid.bind(py))? {
+    if let Ok(flag) = value.cast::<PyBool>() {
+        return Ok(Some(flag.is_true().to_string()));
+    }
+    if value.is_instance_of::<PyInt>() {
+        return Ok(value.extract::<i64>().ok().map(|number| number.to_string()));
+    }
+    if UUID.get().is_some_and(|uuid| value.is_exact_instance(uuid.bind(py))) {
         let mut text = format!("{:032x}", value.getattr(intern!(py, "int"))?.extract::<u128>()?);
         [20, 16, 12, 8].into_iter().for_each(|at| text.insert(at, '-'));
-        return Ok(text);
+        return Ok(Some(text));
     }
-    // The methods of the base types, because a subclass such as `IntEnum` may print a name.
-    if value.is_instance_of::<PyInt>() {
-        return py.get_type::<PyInt>().call_method1("__repr__", (value,))?.extract();
-    }
-    // Equal instants can have different texts, so an invalidation could miss a `datetime`.
-    if value.is_instance(types.date.bind(py))? && !value.is_instance(types.datetime.bind(py))? {
-        return types.date.bind(py).call_method1("isoformat", (value,))?.extract();
-    }
-    Err(PyTypeError::new_err(format!(
-        "cannot use `{label}` in a key: it is a {}, not a str, int, bool, UUID, date or None; \
-         convert it, or give `cached` a key template that omits it or names one of its attributes",
-        value.get_type().name()?
-    )))
+    Ok(value.is_none().then(|| NONE.to_owned()))
+}
+
+/// Lets `simple_text` recognise UUIDs. Importing their module here would cost every worker memory.
+#[pyfunction]
+pub(crate) fn set_uuid_type(uuid: Py<PyAny>) {
+    UUID.get_or_init(|| uuid);
 }

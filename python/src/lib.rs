@@ -34,15 +34,18 @@ pyo3::create_exception!(
 fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     raw::on_fork(process::forget_parent)?;
     log::install();
-    key::import_types(module.py())?;
+    process::find_logger(module.py())?;
     module.add("MeshError", module.py().get_type::<MeshError>())?;
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<cache::Store>()?;
     module.add_class::<cache::Reservation>()?;
+    module.add_class::<cache::Reservations>()?;
     module.add_class::<function::Function>()?;
     module.add_class::<key::Template>()?;
     module.add_class::<handle::Handle>()?;
-    module.add_function(wrap_pyfunction!(key::key_text, module)?)?;
+    module.add_function(wrap_pyfunction!(cache::count_writers, module)?)?;
+    module.add_function(wrap_pyfunction!(key::simple_text, module)?)?;
+    module.add_function(wrap_pyfunction!(key::set_uuid_type, module)?)?;
     module.add_function(wrap_pyfunction!(handle::running_peer, module)?)?;
     module.add_function(wrap_pyfunction!(handle::start_peer, module)?)?;
     module.add_function(wrap_pyfunction!(roster::digest, module)?)?;

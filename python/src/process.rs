@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use crossbeam::queue::{ArrayQueue, SegQueue};
 use pyo3::prelude::*;
+use pyo3::types::{PyInt, PyString};
 
-use crate::raw::StaticRef;
+use crate::raw::{StaticRef, callback};
 
 /// Values that one call releases. Releasing 200,000 at once would stall it for a third of a second.
 const RELEASES_PER_CALL_MAX: usize = 64;
@@ -15,6 +16,8 @@ const RELEASES_PER_CALL_MAX: usize = 64;
 const EVENTS_MAX: usize = 256;
 
 static PROCESS: StaticRef<Process> = StaticRef::new();
+/// The method `log` of the logger `weft_mesh`.
+static LOG: StaticRef<Py<PyAny>> = StaticRef::new();
 /// Whether a queue may have items. This is all that a hit reads.
 static HAS_WORK: AtomicBool = AtomicBool::new(false);
 
@@ -77,6 +80,13 @@ pub(crate) fn peer() -> &'static StaticRef<Py<PyAny>> {
     &current().peer
 }
 
+/// Looks the logger up now, because imports fail while the interpreter shuts down.
+pub(crate) fn find_logger(py: Python<'_>) -> PyResult<()> {
+    let logger = py.import("logging")?.call_method1("getLogger", ("weft_mesh",))?;
+    LOG.set(Some(Box::leak(Box::new(logger.getattr("log")?.unbind()))));
+    Ok(())
+}
+
 /// Queues a message for the logger `weft_mesh`.
 pub(crate) fn log(level: Level, message: String) {
     let process = current();
@@ -105,7 +115,7 @@ fn work(py: Python<'_>) -> PyResult<()> {
     }
     HAS_WORK.swap(false, AcqRel);
     for object in std::iter::from_fn(|| process.removed.pop()).take(RELEASES_PER_CALL_MAX) {
-        object.drop_ref(py);
+        callback::release(object.into_bound(py));
     }
     let logged = process.emit_events(py);
     if !(process.removed.is_empty() && process.events.is_empty()) {
@@ -129,6 +139,7 @@ fn current() -> &'static Process {
 
 impl Process {
     fn emit_events(&self, py: Python<'_>) -> PyResult<()> {
+        let log = LOG.get().expect("invariant: the module has been initialised").bind(py);
         let lost = Some(self.events_lost.swap(0, Relaxed)).filter(|&lost| lost > 0);
         let lost = lost.map(|lost| {
             (Level::Warning, format!("{lost} log events were dropped while no cache was used"))
@@ -136,10 +147,7 @@ impl Process {
         for (level, message) in
             std::iter::from_fn(|| self.events.pop()).take(EVENTS_MAX).chain(lost)
         {
-            // Imports fail while the interpreter shuts down.
-            let Ok(logging) = py.import("logging") else { break };
-            let logger = logging.call_method1("getLogger", ("weft_mesh",))?;
-            logger.call_method1("log", (level as u8, "%s", message))?;
+            callback::call(log, [&PyInt::new(py, level as u8), &PyString::new(py, &message)])?;
         }
         Ok(())
     }

@@ -2,6 +2,8 @@
 
 #![expect(unsafe_code, reason = "see the module documentation")]
 
+pub(crate) mod callback;
+
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd as _;

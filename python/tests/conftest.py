@@ -31,3 +31,16 @@ def new_cache():
 @pytest.fixture
 def cache(new_cache):
     return new_cache()
+
+
+@pytest.fixture
+def published(monkeypatch):
+    """Lists the keys of each invalidation that this process publishes."""
+    keys, publish = [], weft._table.Change.publish
+
+    def record(change, **options):
+        keys.append(",".join(change.keys or ()))
+        return publish(change, **options)
+
+    monkeypatch.setattr(weft._table.Change, "publish", record)
+    return keys

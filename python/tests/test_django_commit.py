@@ -1,10 +1,13 @@
-"""`invalidate_on_commit`."""
+"""Django's transactions, and `invalidate_on_commit`."""
 
 import contextlib
+import unittest
 from types import SimpleNamespace
 
 import pytest
-from django.db import connection, transaction
+from asgiref.sync import async_to_sync, sync_to_async
+from django.db import connection, connections, transaction
+from django.test import TestCase
 
 import weft_mesh as weft
 from django_support import RollbackError, databases, in_thread
@@ -50,7 +53,7 @@ def test_commit_removes_what_was_cached_during_the_transaction(cache, name, form
             "tag": lambda: invalidate_on_commit(cache, tag="user:1"),
         }[form]()
         assert in_thread(lambda: name(1)) == "old"
-        assert cache.get(1) == "old"
+        assert in_thread(lambda: cache.get(1)) == "old"
     assert name(1) == "new"
 
 
@@ -74,9 +77,9 @@ def test_commit_uses_the_key_of_a_bound_method_at_call_time(cache):
     instance = Model(pk=7)
     with transaction.atomic():
         invalidate_on_commit(instance.load, "a")
-        instance.load("a")
+        in_thread(lambda: instance.load("a"))
         instance.pk = None
-        assert cache.get("7:a") == "a"
+        assert in_thread(lambda: cache.get("7:a")) == "a"
     assert cache.get("7:a") is None
 
 
@@ -84,8 +87,8 @@ def test_commit_follows_the_given_database(cache):
     with transaction.atomic(using="other"):
         with transaction.atomic():
             invalidate_on_commit(cache, "k", using="other")
-            cache.get_or_load("k", lambda: 1)
-        assert cache.get("k") == 1
+        in_thread(lambda: cache.get_or_load("k", lambda: 1))
+        assert in_thread(lambda: cache.get("k")) == 1
     assert cache.get("k") is None
 
 
@@ -138,10 +141,104 @@ def test_autocommit_invalidates_at_once_without_connecting(cache):
     assert connection.connection is None
 
 
-def test_manual_transaction_is_refused(cache):
+def test_manual_transaction_invalidates_at_its_commit(cache, name):
     transaction.set_autocommit(False)
-    with pytest.raises(transaction.TransactionManagementError):
-        invalidate_on_commit(cache, "k")
+    rename("new")
+    invalidate_on_commit(name, 1)
+    assert (in_thread(lambda: name(1)), name(1)) == ("old", "new")
+    transaction.commit()
+    assert name(1) == cache.get(1) == "new"
+
+
+def test_commit_keeps_the_order_and_announces_old_changes_again(cache, published, monkeypatch):
+    monkeypatch.setattr("weft_mesh._transactions.ANNOUNCEMENT_AGE_MAX_S", 0)
+    monkeypatch.setattr(connection, "_commit", lambda: published.append("COMMIT"))
+    with transaction.atomic():
+        transaction.on_commit(lambda: published.append("callback"))
+        invalidate_on_commit(cache, "user")
+        invalidate_on_commit(cache, "page")
+    assert published == ["user", "page", "user", "page", "COMMIT", "user", "page", "callback"]
+
+
+@pytest.mark.parametrize("is_block", [False, True])
+def test_commit_repeats_an_invalidation_that_was_too_early(name, is_block):
+    with transaction.atomic():
+        with name.changing(1) if is_block else contextlib.nullcontext():
+            rename("new")
+        None if is_block else name.invalidate(1)
+        assert in_thread(lambda: name(1)) == "old"
+    assert name(1) == "new"
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_uncommitted_write_reaches_no_other_thread(cache, name, is_closed):
+    with contextlib.suppress(RollbackError), transaction.atomic():
+        rename("new")
+        assert [name(1), in_thread(lambda: name(1)), name(1)] == ["new", "old", "new"]
+        assert async_to_sync(cache.get_or_load_async)(1, sync_to_async(lambda: name(1))) == "new"
+        connection.close() if is_closed else None
+        raise RollbackError
+    assert cache.get(1) == "old"
+
+
+def test_loader_that_writes_is_stored_only_if_it_commits(cache, name):
+    with transaction.atomic():
+        cache.get_or_load("inside", lambda: rename("new") or 1)
+    cache.get_or_load("own", transaction.atomic(lambda: rename("newer") or 1))
+    assert (cache.get("inside"), cache.get("own")) == (None, 1)
+
+
+def test_reader_hits_and_stores_only_what_has_not_changed_since(cache, name):
+    with transaction.atomic():
+        name.__wrapped__(1)
+        in_thread(lambda: (rename("new"), name.invalidate(1)))
+        assert (name(1), cache.get(1)) == ("old", None)
+        assert cache.get_or_load(2, list) is cache.get(2)
+        assert in_thread(lambda: name(1)) == name(1) == "new"
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_reader_is_protected_without_importing_the_integration(name, tmp_path, is_late):
+    create = "cache = weft.Cache('reader'); assert weft.ready()"
+    source = f"""
+        import weft_mesh as weft
+        from django.conf import settings
+        settings.configure(DATABASES={connections.settings!r})
+        from django.db import connection, transaction
+        read = lambda: connection.cursor().execute("SELECT name FROM users").fetchall()[0][0]
+        {"" if is_late else create}
+        transaction.atomic().__enter__(), read()
+        {create}
+    """
+    with worker(tmp_path, source) as reader:
+        assert reader("read()") == "old"
+        rename("new")
+        weft.Cache("reader").invalidate(1)
+        weft.flush()
+        assert reader("cache.get_or_load(1, read)") == "old"
+        reader("transaction.atomic().__exit__(None, None, None)")
+        assert reader("[cache.get_or_load(1, read), cache.get(1)]") == ["new", "new"]
+
+
+def test_test_case_caches_and_runs_transactions_as_production_does(cache, name):
+    class Case(TestCase):
+        def runTest(self):  # noqa: N802
+            rename("fixture")
+            assert name(1) == cache.get(1) == "fixture"
+            with self.captureOnCommitCallbacks() as callbacks, transaction.atomic():
+                rename("new")
+                assert name(1) == "new"
+                invalidate_on_commit(name, 1)
+            assert (name(1), cache.get(1), len(callbacks)) == ("new", "new", 1)
+
+    result = unittest.TestSuite([Case()]).run(unittest.TestResult())
+    assert (result.testsRun, result.errors, result.failures) == (1, [], [])
+    assert name(1) == "old"
+
+
+def test_cursor_is_refused(cache):
+    with pytest.raises(TypeError, match="only once"):
+        cache.get_or_load(1, connection.cursor)
 
 
 def test_bad_arguments_raise_inside_the_transaction(cache, name):
@@ -158,4 +255,4 @@ def test_bad_arguments_raise_inside_the_transaction(cache, name):
         ]:
             with pytest.raises(error, match=message):
                 invalidate_on_commit(target, *args, **kwargs)
-        assert not connection.run_on_commit
+        assert name(1) is cache.get(1)

@@ -315,19 +315,17 @@ def test_write_invalidates_when_the_store_raises(near):
 
 
 @only("redis")
-def test_batch_takes_one_round_trip_and_one_invalidation(near):
+def test_batch_takes_one_round_trip_and_one_invalidation(near, published):
     data = dict.fromkeys("abc", 1)
     for call, invalidations in [
         (lambda: near.set_many(data), 1),
         (lambda: near.get_many(iter(data)), 0),
         (lambda: near.delete_many(iter(data)), 1),
     ]:
-        with (
-            spy(caches["shared"]._cache, "get_client") as trips,
-            spy(near._table, "invalidate") as published,
-        ):
+        published.clear()
+        with spy(caches["shared"]._cache, "get_client") as trips:
             call()
-        assert (trips.call_count, published.call_count) == (1, invalidations)
+        assert (trips.call_count, len(published)) == (1, invalidations)
 
 
 @only("database")
@@ -427,14 +425,14 @@ def test_transaction_does_not_copy_from_its_snapshot(near):
 
 
 @only("database")
-def test_transaction_under_manual_control_cannot_write(near):
+def test_transaction_under_manual_control_publishes_on_commit(near):
     near.set("k", 1)
     transaction.set_autocommit(False)
-    with pytest.raises(transaction.TransactionManagementError):
-        near.set("k", 2)
-    assert near.get("k") == 1
-    assert not is_copied(near, "k")
-    transaction.set_autocommit(True)
+    connection.cursor().execute("BEGIN")
+    near.set("k", 2)
+    assert (in_thread(lambda: caches["default"].get("k")), near.get("k")) == (1, 2)
+    transaction.commit()
+    assert near.get("k") == 2
     assert is_copied(near, "k")
 
 
@@ -496,6 +494,7 @@ def test_processes_find_each_other_by_their_settings_module(start_worker, tmp_pa
         ({"default": {"OPTIONS": {"CAPACITY": 0}}}, "capacity must be"),
         ({"default": {"OPTIONS": {"TTL": "1"}}}, "ttl must be"),
         ({"default": {"OPTIONS": {"MAX_STALENESS": -1}}}, "max_staleness must be"),
+        ({"default": {"OPTIONS": {"REPEAT_AFTER": 100}}}, "repeat_after must be"),
         ({"default": {"OPTIONS": {"NAMESPACE": "a b"}}}, "NAMESPACE"),
         ({"default": {"OPTIONS": {"NAMESPACE": []}}}, "NAMESPACE"),
     ],
@@ -515,3 +514,40 @@ def test_settings_give_aliases_of_one_store_one_namespace(near):
         assert caches["a"].get("k") is None
         with pytest.raises(ImproperlyConfigured, match="already exists with capacity"):
             caches["c"]
+
+
+def test_write_invalidates_the_copies_of_another_alias_of_the_store(near):
+    twin = settings.CACHES["shared"] | {"VERSION": 2}
+    twin["LOCATION"] = twin["LOCATION"].replace("127.0.0.1", "localhost")
+    with configured(twin=twin, second={"BACKEND": NEAR, "LOCATION": "twin"}):
+        for value in range(3):
+            caches["default"].set("k", value, version=2)
+            assert caches["second"].get("k") == caches["second"].get("k") == value
+        assert caches["second"]._table.store.stats()["hits"] == 3
+
+
+@only("redis")
+def test_replica_is_copied_only_with_repeats(near, redis_url, caplog, published):
+    # The second database plays a replica, which this test updates itself.
+    store = {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": f"{redis_url}/1"}
+    both = store | {"LOCATION": [f"{redis_url}/0", f"{redis_url}/1"]}
+    replica = near_settings() | {"LOCATION": "bare"}
+    for options, is_repeated in [({}, False), ({"REPEAT_AFTER": 60}, True)]:
+        with configured(default=near_settings(**options), shared=both, bare=store, replica=replica):
+            caches["replica"].set("k", "old")
+            published.clear()
+            caches["default"].set("k", "new")
+            # One for each near cache, and the announcement.
+            assert len(published) == 2 + is_repeated
+            assert caches["default"].get("k") == "old"
+            assert is_copied(caches["default"], "k") == is_repeated
+    assert "reads from replicas; set REPEAT_AFTER" in caplog.text
+
+
+@only("database")
+def test_replica_of_a_table_is_not_copied(near, monkeypatch):
+    near.set("k", 1)
+    monkeypatch.setitem(connections.settings["other"], "NAME", connection.settings_dict["NAME"])
+    monkeypatch.setattr("django.db.router.db_for_read", lambda _: "other")
+    assert near.get("k") == 1
+    assert not is_copied(near, "k")

@@ -5,8 +5,11 @@ import enum
 import itertools
 import types
 import uuid
+from decimal import Decimal
 
 import pytest
+
+NOON = datetime.datetime(2024, 2, 9, 12, tzinfo=datetime.timezone.utc)
 
 
 class Level(enum.IntEnum):
@@ -32,6 +35,13 @@ class Colour(str, enum.Enum):
         ("\\N", "\\\\N"),
         (uuid.UUID("0A1B2C3D-0000-4000-8000-00000000FFFF"), "0a1b2c3d-0000-4000-8000-00000000ffff"),
         (datetime.date(2024, 2, 9), "2024-02-09"),
+        (1.5, "\\float(1.5)"),
+        (Decimal("1.50"), "\\decimal(1.5)"),
+        (b"\xff", "\\bytes(ff)"),
+        (enum.Enum("Size", "SMALL").SMALL, "\\enum(Size.SMALL)"),
+        (datetime.datetime(2024, 2, 9), "\\datetime(2024-02-09T00:00:00)"),
+        (NOON.astimezone(datetime.timezone.max), "\\datetime(2024-02-09T12:00:00+00:00)"),
+        ((1, "a)", None, (True,)), "\\tuple(int(1),str(a\\)),none(),tuple(bool(true)))"),
     ],
 )
 def test_argument_has_a_portable_text(cache, value, text):
@@ -41,7 +51,7 @@ def test_argument_has_a_portable_text(cache, value, text):
     assert (cache.get(text), cache.get(f"p/{text}")) == ("bare", "prefixed")
 
 
-@pytest.mark.parametrize("value", [1.5, b"x", (1,), object(), datetime.datetime(2024, 2, 9)])
+@pytest.mark.parametrize("value", [[1], {}, 1j, object(), datetime.time()])
 def test_unusable_argument_is_named_before_the_function_runs(cache, value):
     function = cache.cached(lambda shelf: pytest.fail("the function ran"))
     for call in (function, function.invalidate):
@@ -143,3 +153,35 @@ def test_function_never_returns_the_result_of_another(cache):
     assert [secret(1), anything("secret:1"), secret(1)] == ["secret", "public", "secret"]
     closures = [cache.cached(key="closure")(lambda n=n: n) for n in range(2)]
     assert [closure() for closure in closures] == [0, 1]
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [(0.0, -0.0), (Decimal(10), Decimal("10.0")), (NOON, NOON.astimezone(datetime.timezone.max))],
+)
+def test_equal_values_share_their_invalidation_but_not_their_result(cache, first, second):
+    function = cache.cached(lambda value: [str(value)])
+    assert [function(first), kept := function(second)] == [[str(first)], [str(second)]]
+    assert function(second) is kept
+    function.invalidate(first)
+    assert function(second) is not kept
+
+
+@pytest.mark.parametrize("value", [uuid.UUID(int=1), NOON.date(), NOON, "en-GB", True, None, 1.5])
+def test_tag_matches_an_f_string_and_its_escaped_text(cache, value):
+    function = cache.cached(key="org-{a}-user-{b}", tags=["org-{a}-user-{b}"])(lambda a, b=7: [])
+    for tag in (f"org-{value}-user-7", function.key(value)):
+        first = function(value)
+        assert function(value) is first
+        cache.invalidate_tag(tag)
+        assert function(value) is not first
+
+
+@pytest.mark.parametrize("value", [uuid.UUID(int=1), True, 1.5])
+def test_key_that_an_f_string_spells_differently_is_reported(cache, caplog, value):
+    function = cache.cached(key="org-{a}-user-{b}")(lambda a, b=7: [])
+    function(value)
+    cache.invalidate(function.key(value), "unrelated")
+    assert not caplog.text
+    cache.invalidate(f"org-{value}-user-7")
+    assert "spelled or escaped differently" in caplog.text

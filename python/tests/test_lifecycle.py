@@ -95,6 +95,39 @@ last = Value()
     assert result.stderr == ""
 
 
+@pytest.mark.parametrize(
+    "call",
+    [
+        "cache.cached(lambda: spin())()",
+        "cache.cached(key=spin)(dict)()",
+        "cache.cached(key='{it.attribute}')(lambda it: 0)(Slow)",
+        "Slow().method()",
+        "[weft.Cache('copies', copy=True).get_or_load(0, Copied) for _ in range(2)]",
+        "[(cache.get_or_load(0, Slow) and 0, cache.clear()) for _ in range(10**9)]",
+    ],
+)
+def test_exit_while_a_daemon_thread_is_in_application_code_is_clean(call):
+    result = script(f"""
+import time
+entered = threading.Event()
+def spin(*_):
+    while threading.current_thread().daemon:
+        entered.set()
+        time.sleep(0.0001)
+class Slow(metaclass=type("Meta", (type,), dict(attribute=property(spin)))):
+    method, __del__ = cache.cached(key="method")(lambda self: 0), spin
+class Copied:
+    __reduce__ = lambda self: (spin, ())
+class Last:
+    # Gives the thread time to ask for the GIL while the interpreter exits.
+    __del__ = lambda self, sleep=time.sleep: sleep(0.05)
+sys.modules["last"] = Last()
+threading.Thread(target=lambda: {call}, daemon=True).start()
+entered.wait()
+""")
+    assert "panicked" not in result.stderr
+
+
 def test_signal_handler_can_use_the_cache():
     result = script("""
 calls = []

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from support import TIMEOUT_S, eventually
-from weft_mesh import _loads
+from weft_mesh import _flights
 
 
 class Source:
@@ -37,7 +37,7 @@ def pool():
 @pytest.fixture(autouse=True)
 def _unlimited_waits(monkeypatch):
     # Otherwise a deadlock would end by itself.
-    monkeypatch.setattr(_loads, "WAIT_MAX_S", 3_600)
+    monkeypatch.setattr(_flights, "WAIT_MAX_S", 3_600)
 
 
 def waiters(cache):
@@ -102,7 +102,7 @@ def test_constant_invalidation_does_not_starve_waiters(cache, pool):
 
 
 def test_waiter_takes_over_from_a_stuck_loader(cache, pool, monkeypatch):
-    monkeypatch.setattr(_loads, "WAIT_MAX_S", 0.01)
+    monkeypatch.setattr(_flights, "WAIT_MAX_S", 0.01)
     start(pool, cache, source := Source(), 0)
     assert cache.get_or_load("key", source) == 2
     source.released.set()
@@ -110,7 +110,7 @@ def test_waiter_takes_over_from_a_stuck_loader(cache, pool, monkeypatch):
 
 def test_new_caller_does_not_wait_for_an_overdue_load(cache, pool, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(_loads, "WAIT_MAX_S", 0)
+        patch.setattr(_flights, "WAIT_MAX_S", 0)
         start(pool, cache, source := Source(), 0)
     assert cache.get_or_load("key", source) == 2
     source.released.set()
@@ -164,9 +164,34 @@ def test_cancelling_one_task_affects_no_other(cache, cancelled):
         released.set()
         return await asyncio.gather(*tasks)
 
-    expected = [0, 1] if cancelled == 0 else [0]
+    # The newest waiter takes over, because it has the most time left.
+    expected = [0, 3] if cancelled == 0 else [0]
     assert asyncio.run(main()) == [len(expected)] * 3
     assert loads == expected
+
+
+def test_newest_thread_takes_over_from_an_interrupted_one(cache, pool):
+    start(pool, cache, source := Source(KeyboardInterrupt()), 0)
+    calls = []
+    for number in range(4):
+        calls.append(pool.submit(cache.get_or_load, "key", lambda number=number: number))
+        eventually(lambda: waiters(cache), number + 1)
+    source.released.set()
+    assert [call.result() for call in calls] == [3] * 4
+
+
+def test_cancelling_the_loader_and_its_successor_leaves_the_rest(cache):
+    async def main():
+        released = asyncio.Event()
+        tasks = [asyncio.create_task(cache.get_or_load_async(1, released.wait)) for _ in range(3)]
+        while waiters(cache) < 2:
+            await asyncio.sleep(0)
+        tasks[0].cancel(), tasks[2].cancel()
+        released.set()
+        return await tasks[1]
+
+    assert asyncio.run(main())
+    assert cache._table.open() == {}
 
 
 def test_task_waits_for_a_thread_and_a_blocking_call_not_for_its_own_loop(cache, pool):

@@ -13,6 +13,7 @@ Each process joins the mesh when it first uses a cache. One host needs no settin
 need `WEFT_SEED` and `WEFT_KEY_FILE`. Values never leave their process.
 """
 
+from ._blocks import snapshot
 from ._cache import Cache, Stats
 from ._cached import Cached
 from ._native import MeshError, __version__
@@ -31,5 +32,6 @@ __all__ = [
     "flush_async",
     "ready",
     "ready_async",
+    "snapshot",
     "status",
 ]

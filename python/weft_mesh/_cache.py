@@ -2,24 +2,26 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
-from datetime import date
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar, overload
-from uuid import UUID
 
-from . import _native, _peer, _project, _settings
-from ._cached import Cached
-from ._loads import MISSING
+from . import _orm, _peer, _project, _settings, _transactions
+from ._blocks import Block
+from ._cached import Cached, KeyFunction
+from ._keys import TAGS_MAX, Key, check_key, describe, key_text, tag_text
+from ._loads import Miss
 from ._settings import Duration
-from ._table import ANY_OWNER, TAGS_MAX, Invalidation, Options, Table, check_key, check_tag
+from ._table import ANY_OWNER, Change, Options, Table, tables, warn_once
+from ._values import MISSING
 
 P = ParamSpec("P")
 R = TypeVar("R")
-Key = str | int | UUID | date | None
 
 _CAPACITY_MAX = 2**31
-# Caches live as long as the process.
-_tables: dict[str, Table] = {}
+# The library's range.
+_REPEAT_AFTER_MIN = timedelta(milliseconds=100)
+_REPEAT_AFTER_MAX = timedelta(seconds=60)
 
 
 @dataclass(frozen=True)
@@ -55,6 +57,11 @@ class Cache:
             process has provably applied all older invalidations.
         copy: Whether each hit returns its own copy, through a pickle that stays in this process. By
             default, callers share one object and must not change it.
+        repeat_after: The seconds, from 0.1 to 60, after which this process applies each
+            invalidation again. That removes old values from a lagging replica, and those that a
+            writer leaves if it is killed inside `changing` or after `invalidate_on_commit`.
+        grace: The seconds after its expiry for which an entry is returned if its load raises an
+            exception. An invalidated entry never is.
     """
 
     def __init__(
@@ -65,8 +72,10 @@ class Cache:
         ttl: Duration | None = 300,
         max_staleness: Duration | None = None,
         copy: bool = False,
+        repeat_after: Duration | None = None,
+        grace: Duration | None = None,
     ) -> None:
-        options = options_of(capacity, ttl, max_staleness, copy)
+        options = options_of(capacity, ttl, max_staleness, copy, repeat_after, grace)
         self._table = table_of(name, options, _project.of_caller())
         self.name = name
 
@@ -74,34 +83,42 @@ class Cache:
     def cached(self, function: Callable[P, R], /) -> Cached[P, R]: ...
     @overload
     def cached(
-        self, /, *, key: str | None = None, tags: Iterable[str] = ()
+        self,
+        /,
+        *,
+        key: str | KeyFunction | None = None,
+        tags: Iterable[str] = (),
+        ttl: Duration | None = None,
     ) -> Callable[[Callable[P, R]], Cached[P, R]]: ...
     def cached(
         self,
         function: Callable[..., Any] | None = None,
         /,
         *,
-        key: str | None = None,
+        key: str | KeyFunction | None = None,
         tags: Iterable[str] = (),
+        ttl: Duration | None = None,
     ) -> Any:
         """Caches the results of a function, method or coroutine function.
 
         `key` and `tags` are templates whose fields are parameters or their attributes, such as
-        `"{self.tenant}:{id}"`. The default key joins all arguments with colons. Concurrent calls
-        with one key share one execution. Exceptions are not cached.
+        `"{self.tenant}:{id}"`. The default key joins all arguments with colons. `key` can also be
+        a function that takes each call's arguments and returns its key. `ttl` replaces the cache's.
+
+        Concurrent calls with one key share one execution. Exceptions are not cached.
         """
         if isinstance(function, str):
             raise TypeError(f"give the template by name: cached(key={function!r})")
-        templates = _listed(tags)
+        templates, lifetime = _listed(tags), _optional_duration("ttl", ttl)
 
         def decorate(function: Callable[P, R]) -> Cached[P, R]:
-            return Cached(self._table, function, key, templates)
+            return Cached(self._table, function, key, templates, lifetime)
 
         return decorate if function is None else decorate(function)
 
     def get(self, key: Key, default: Any = None) -> Any:
         """Returns the cached value, or `default`."""
-        value = self._table.store.get(text := _native.key_text("key", key), ANY_OWNER, MISSING)
+        value = self._table.store.get(text := describe("key", key)[0], ANY_OWNER, MISSING)
         if value is MISSING:
             self._table.open(check_key(text))
             return default
@@ -113,19 +130,20 @@ class Cache:
         Concurrent calls share one load. A result that an invalidation has overtaken is returned,
         but not stored.
         """
-        text = _native.key_text("key", key)
-        value: R = self._table.store.get(text, ANY_OWNER, MISSING)
+        text, variant = describe("key", key)
+        value: R = self._table.store.get(text, variant, MISSING)
         if value is MISSING:
-            value = self._table.load(text, ANY_OWNER, _tag_texts(tags), loader)
+            value = Miss(self._table, text, variant, _tag_texts(tags)).load(loader)
         return value
 
     async def get_or_load_async(
         self, key: Key, loader: Callable[[], Awaitable[R]], *, tags: Iterable[Key] = ()
     ) -> R:
         """Like `get_or_load`. Cancelling one caller does not affect the others."""
-        value: R = await self._table.get_or_load_async(
-            _native.key_text("key", key), ANY_OWNER, lambda: _tag_texts(tags), loader
-        )
+        text, variant = describe("key", key)
+        value: R = self._table.store.get(text, variant, MISSING)
+        if value is MISSING:
+            value = await Miss(self._table, text, variant, _tag_texts(tags)).load_async(loader)
         return value
 
     def invalidate(self, key: Key, /, *more: Key) -> None:
@@ -137,27 +155,40 @@ class Cache:
 
         Raises MeshError if this process cannot start its peer.
         """
-        self._table.invalidate(_of_keys(key, *more))
+        _transactions.invalidate(self._of_keys((key, *more)))
 
     async def invalidate_async(self, key: Key, /, *more: Key) -> None:
         """Like `invalidate`, without blocking the event loop."""
-        await self._table.invalidate_async(_of_keys(key, *more))
+        await _transactions.invalidate_async(self._of_keys((key, *more)))
 
     def invalidate_tag(self, tag: Key) -> None:
         """Removes the entries that have a tag, in every process. See `invalidate`."""
-        self._table.invalidate(_of_tag(tag))
+        _transactions.invalidate(Change(self._table, tag=tag_text(tag)))
 
     async def invalidate_tag_async(self, tag: Key) -> None:
         """Like `invalidate_tag`, without blocking the event loop."""
-        await self._table.invalidate_async(_of_tag(tag))
+        await _transactions.invalidate_async(Change(self._table, tag=tag_text(tag)))
 
     def clear(self) -> None:
         """Removes all entries, in every process. See `invalidate`."""
-        self._table.invalidate(_native.Store.invalidate_all)
+        _transactions.invalidate(Change(self._table))
 
     async def clear_async(self) -> None:
         """Like `clear`, without blocking the event loop."""
-        await self._table.invalidate_async(_native.Store.invalidate_all)
+        await _transactions.invalidate_async(Change(self._table))
+
+    def changing(self, /, *keys: Key, tag: Key = MISSING) -> Block:
+        """Invalidates keys or a tag before and after a block that writes and commits.
+
+            with users.changing(42):   # or `async with`
+                db.execute("UPDATE ...")
+                db.commit()
+
+        Calls inside the block bypass every cache. With `repeat_after`, no old value remains even
+        if the process is killed. After an exception, the commit may still happen, so the
+        invalidation is also repeated for 36 seconds.
+        """
+        return Block(change_of(self, keys, {} if tag is MISSING else {"tag": tag}))
 
     def stats(self) -> Stats:
         """Returns this process's statistics."""
@@ -166,9 +197,42 @@ class Cache:
     def __repr__(self) -> str:
         return f"<weft_mesh.Cache {self.name!r}>"
 
+    def _of_keys(self, keys: Iterable[Key]) -> Change:
+        """Warns of a key that seems meant for a function, but that none of them can have."""
+        texts, functions = [key_text(key) for key in keys], list(self._table.functions.values())
+        for text in texts:
+            similar = [(it, name) for it, name, _ in functions if it.resembles(text)]
+            if similar and not any(template.can_produce(text) for template, _ in similar):
+                name = similar[0][1]
+                warn_once(
+                    f"a key that was invalidated in {self!r} resembles those of {name}, but its "
+                    f"values are spelled or escaped differently; use `{name}.invalidate(...)`"
+                )
+        return Change(self._table, texts)
+
+
+def change_of(
+    target: Cached[..., Any] | Cache, args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Change:
+    """Returns the invalidation of a function's arguments, or of a cache's keys or `tag`."""
+    if isinstance(target, Cache):
+        if args and not kwargs:
+            return target._of_keys(args)
+        if not args and kwargs.keys() == {"tag"}:
+            return Change(target._table, tag=tag_text(kwargs["tag"]))
+        raise TypeError(f"give either keys or tag=... to invalidate in {target!r}")
+    if isinstance(getattr(target, "__func__", target), Cached):
+        return Change(target._table, [target.key(*args, **kwargs)])
+    raise TypeError(f"expected a cached function or a Cache, not {target!r}")
+
 
 def options_of(
-    capacity: int, ttl: Duration | None, max_staleness: Duration | None, copy: bool
+    capacity: int,
+    ttl: Duration | None,
+    max_staleness: Duration | None,
+    copy: bool,
+    repeat_after: Duration | None,
+    grace: Duration | None,
 ) -> Options:
     """Validates the settings of a cache."""
     if isinstance(capacity, bool) or not isinstance(capacity, int):
@@ -177,11 +241,18 @@ def options_of(
         raise ValueError(f"capacity must be from 1 to {_CAPACITY_MAX}, not {capacity}")
     if not isinstance(copy, bool):
         raise TypeError(f"copy must be True or False, not {copy!r}")
+    delay = _optional_duration("repeat_after", repeat_after)
+    if delay is not None and not _REPEAT_AFTER_MIN <= delay <= _REPEAT_AFTER_MAX:
+        raise ValueError(f"repeat_after must be from 0.1 to 60 seconds, not {repeat_after!r}")
+    if grace is not None and max_staleness is not None:
+        raise ValueError("grace would serve values beyond max_staleness; remove one of them")
     return Options(
         capacity,
-        None if ttl is None else _settings.duration("ttl", ttl),
-        None if max_staleness is None else _settings.duration("max_staleness", max_staleness),
+        _optional_duration("ttl", ttl),
+        _optional_duration("max_staleness", max_staleness),
         copy,
+        delay,
+        _optional_duration("grace", grace),
     )
 
 
@@ -192,8 +263,9 @@ def table_of(name: str, options: Options, project: Path) -> Table:
     except (TypeError, ValueError) as error:
         raise type(error)(f"invalid cache name: {error}") from None
     _peer.add_project(project)
-    table = _tables.setdefault(name, Table(name, options))
-    for setting, value in vars(options).items():
+    table = tables.setdefault(name, Table(name, options, _transactions.has_written))
+    _orm.install()
+    for setting, value in options._asdict().items():
         if (current := getattr(table.options, setting)) != value:
             raise ValueError(
                 f"the cache {name!r} already exists with {setting}={current}, not {value}; use the "
@@ -211,14 +283,8 @@ def _listed(tags: Iterable[R]) -> list[R]:
 
 
 def _tag_texts(tags: Iterable[Key]) -> list[str]:
-    return [_native.key_text("tags", tag) for tag in _listed(tags)]
+    return [tag_text(tag) for tag in _listed(tags)]
 
 
-def _of_keys(*keys: Key) -> Invalidation:
-    texts = [check_key(_native.key_text("key", key)) for key in keys]
-    return lambda store: store.invalidate_keys(texts)
-
-
-def _of_tag(tag: Key) -> Invalidation:
-    text = check_tag(_native.key_text("tag", tag))
-    return lambda store: store.invalidate_tag(text)
+def _optional_duration(label: str, value: Duration | None) -> timedelta | None:
+    return None if value is None else _settings.duration(label, value)

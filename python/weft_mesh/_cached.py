@@ -2,64 +2,96 @@
 
 import functools
 import inspect
-import itertools
+import sys
 import types
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
-from . import _native, _templates
-from ._table import Invalidation, Table, check_key
+from . import _native, _orm, _signatures, _templates, _transactions
+from ._blocks import Block
+from ._keys import TAGS_MAX, Key, check_key
+from ._loads import Miss
+from ._table import Change, Table, sequence, warn_once
+from ._templates import Template
+from ._values import MISSING
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")
 S = TypeVar("S")
+KeyFunction = Callable[..., Key]
 
 # With these, `inspect.iscoroutinefunction` and the frameworks that use it see the function's kind.
 _FUNCTION_ATTRIBUTES = ("__code__", "__defaults__", "__kwdefaults__", "__globals__")
-_owners = itertools.count(1)
+_KEY_METHODS = ("key", "invalidate", "invalidate_async", "changing")
+# Whether `classmethod` lets the object below it bind itself.
+_CLASSMETHOD_BINDS = sys.version_info < (3, 13)
 
 
 class Cached(_native.Function, Generic[P, R]):
     """A function whose results are cached. `Cache.cached` creates it.
 
-    `key` and `invalidate` take the parameters that the key uses, by name or in their order.
+    `key`, `invalidate` and `changing` take the parameters that the key's template uses, by name or
+    in their order, or else the arguments of the key function.
     """
 
     __name__: str
     __qualname__: str
     __wrapped__: Callable[P, R]
     _table: Table
-    _owner: int
+    _ttl: timedelta | None
     _is_async: bool
-    _key: _native.Template
-    _tags: list[_native.Template]
-    _parameters: list[str]
-    _key_parameters: list[str]
+    _signature: _signatures.Signature
+    _key: Template
+    _key_function: KeyFunction | None
+    _tags: list[Template]
+    # The parameters that identify a result. With a key function, these are the tags'.
+    _used: list[str]
+    # The parameter that a method's key takes from the instance, if any.
+    _receiver: str | None
+    _awaits_class = False
 
     def __new__(
-        cls, table: Table, function: Callable[P, R], key: str | None, tags: Sequence[str]
+        cls,
+        table: Table,
+        function: Callable[P, R],
+        key: str | KeyFunction | None,
+        tags: Sequence[str],
+        ttl: timedelta | None,
     ) -> "Cached[P, R]":
         name = getattr(function, "__qualname__", repr(function))
         if isinstance(function, classmethod | staticmethod | property) or not callable(function):
             raise TypeError(f"cannot cache {function!r}; put `cached` directly above the `def`")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"cannot cache the generator {name}; return a list instead")
-        signature = inspect.signature(function)
-        key = _templates.of_all_parameters(signature) if key is None else key
-        template = _templates.parse("key", key, signature)
-        tag_templates = [_templates.parse("tag", tag, signature).compile() for tag in tags]
-        _claim(table, template.shape, key, function)
-        owner, is_async = next(_owners), inspect.iscoroutinefunction(function)
-        self = super().__new__(cls, table.store, compiled := template.compile(), owner, is_async)
+        signature = _signatures.of(function)
+        # A wrapper can have options of its own, which a given key is free to omit.
+        if key is not None and signature.is_wrapped and signature.knows_positions:
+            signature.ignores_other_keywords = True
+        tag_templates = [Template("tag", tag, signature) for tag in tags]
+        if callable(key):
+            template = Template("key", "{key}", _signatures.of(lambda key: None))
+            used = {parameter for tag in tag_templates for parameter in tag.parameters}
+        else:
+            text = _templates.of_all_parameters(signature) if key is None else key
+            used = (template := Template("key", text, signature)).parameters
+            _claim(table, template, name, function)
+        knows_values = signature.knows_defaults or used.isdisjoint(signature.defaults)
+        is_native = signature.knows_positions and knows_values and not callable(key)
+        native, is_async = template.native if is_native else None, _signatures.is_async(function)
+        self = super().__new__(cls, table.store, native, signature, next(sequence), is_async)
         functools.update_wrapper(
             self, function, (*functools.WRAPPER_ASSIGNMENTS, *_FUNCTION_ATTRIBUTES)
         )
-        self._table, self._owner, self._is_async = table, owner, is_async
-        self._key, self._tags = compiled, tag_templates
-        self._parameters = list(signature.parameters)
-        used = {field.parameter for field in template.fields}
-        self._key_parameters = [it for it in self._parameters if it in used]
+        self._table, self._ttl, self._is_async, self._signature = table, ttl, is_async, signature
+        self._key, self._tags = template, tag_templates
+        self._key_function = key if callable(key) else None
+        self._used = [it for it in signature.parameters if it in used]
+        first = next(iter(signature.parameters), None)
+        self._receiver = first if callable(key) or first in used else None
+        self._join_class(name)
+        _orm.install()
         return self
 
     if TYPE_CHECKING:
@@ -74,26 +106,44 @@ class Cached(_native.Function, Generic[P, R]):
         ) -> "Cached[Q, R]": ...
         def __get__(self, instance: object, owner: type | None = None, /) -> Any: ...
 
+    else:
+
+        @property
+        def __class__(self) -> type:
+            # While pydantic creates a model, it takes any attribute but a function for a field.
+            return types.FunctionType if self._awaits_class else type(self)
+
     def key(self, /, *args: object, **kwargs: object) -> str:
         """Returns the key for these arguments, as Rust peers and `weft invalidate` spell it."""
-        if len(args) > len(self._key_parameters):
-            raise TypeError(
-                f"the key of {self!r} uses only ({', '.join(self._key_parameters)}), but "
-                f"{len(args)} arguments were given"
+        if self._key_function:
+            return check_key(
+                self._key.native.format({"key": self._key_function(*args, **kwargs)})[0]
             )
-        named = dict(zip(self._key_parameters, args, strict=False))
+        if len(args) > len(self._used):
+            raise TypeError(
+                f"the key of {self!r} uses only ({', '.join(self._used)}), but {len(args)} "
+                "arguments were given"
+            )
+        named = dict(zip(self._used, args, strict=False))
         for name in kwargs:
-            if name in named or name not in self._parameters:
+            if name in named or name not in self._signature.names:
                 raise TypeError(f"unexpected argument {name!r} for the key of {self!r}")
-        return check_key(self._key.format((), named | kwargs))
+        return check_key(self._key.native.format(named | kwargs)[0])
 
     def invalidate(self, /, *args: object, **kwargs: object) -> None:
         """Removes the result for these arguments in every process. See `Cache.invalidate`."""
-        self._table.invalidate(self._invalidation(self.key(*args, **kwargs)))
+        _transactions.invalidate(Change(self._table, [self.key(*args, **kwargs)]))
 
     async def invalidate_async(self, /, *args: object, **kwargs: object) -> None:
         """Like `invalidate`, without blocking the event loop."""
-        await self._table.invalidate_async(self._invalidation(self.key(*args, **kwargs)))
+        await _transactions.invalidate_async(Change(self._table, [self.key(*args, **kwargs)]))
+
+    def changing(self, /, *args: object, **kwargs: object) -> Block:
+        """Invalidates the result for these arguments around a block. See `Cache.changing`."""
+        return Block(Change(self._table, [self.key(*args, **kwargs)]))
+
+    def __set_name__(self, _owner: type, _name: str) -> None:
+        self._awaits_class = False
 
     def __repr__(self) -> str:
         return f"<cached {getattr(self, '__qualname__', self.__wrapped__)}>"
@@ -101,38 +151,128 @@ class Cached(_native.Function, Generic[P, R]):
     def __reduce__(self) -> str:
         return self.__qualname__
 
-    @staticmethod
-    def _invalidation(key: str) -> Invalidation:
-        return lambda store: store.invalidate_keys([key])
-
-    def _load(self, key: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Called by the base class for a miss, and for every call of a coroutine function."""
-        loader: Callable[[], Any] = functools.partial(self.__wrapped__, *args, **kwargs)
-
-        def tags() -> list[str]:
-            return [tag.format(args, kwargs) for tag in self._tags]
-
+    def _load(
+        self,
+        instance: object,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any] | None,
+        key: str | None,
+        owner: int,
+    ) -> Any:
+        """Called by the base class for a miss, a coroutine function or a key that it lacks."""
+        args, kwargs = args if instance is None else (instance, *args), kwargs or {}
+        if key is None:
+            if not (identity := self._identify(args, kwargs, owner)):
+                return self._call_uncached(args, kwargs)
+            key, owner = identity
+            if not self._is_async:
+                value = self._table.store.get(key, owner, MISSING)
+                if value is not MISSING:
+                    return value
         if self._is_async:
-            return self._table.get_or_load_async(key, self._owner, tags, loader)
-        return self._table.load(key, self._owner, tags(), loader)
+            return self._load_async(args, kwargs, key, owner)
+        loader = functools.partial(self.__wrapped__, *args, **kwargs)
+        return self._miss(args, kwargs, key, owner).load(loader)
+
+    async def _load_async(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str, owner: int
+    ) -> Any:
+        if (value := self._table.store.get(key, owner, MISSING)) is not MISSING:
+            return value
+        loader: Callable[[], Any] = functools.partial(self.__wrapped__, *args, **kwargs)
+        return await self._miss(args, kwargs, key, owner).load_async(loader)
+
+    def _identify(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], owner: int
+    ) -> tuple[str, int] | None:
+        """Returns the key and owner of a call, or None if they could be another call's."""
+        needs_names = self._used or not self._key_function
+        named = self._signature.bind(args, kwargs, self._used) if needs_names else {}
+        if named is None:
+            return None
+        if self._key_function:
+            named = {"key": self._key_function(*args, **kwargs)}
+        elif not self._signature.knows_defaults:
+            omitted = [name for name in self._used if name not in named]
+            owner ^= hash(",".join(omitted)) % 2**64
+        key, variant = self._key.native.format(named)
+        return key, owner ^ variant
+
+    def _call_uncached(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        # Unless a wrapper accepts the arguments, this raises the function's own TypeError.
+        result = self.__wrapped__(*args, **kwargs)
+        warn_once(
+            f"some calls of {self!r} are not cached, because a decorator below `cached` may "
+            "change their arguments; pass the function's own parameters by name, or give `cached` "
+            "a key function"
+        )
+        return result
+
+    def _miss(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str, owner: int) -> Miss:
+        named = (self._signature.bind(args, kwargs, self._used) if self._tags else None) or {}
+        self._key.has_marked_value = "\\" in key and ")" in key
+        spellings = [template.tags(named) for template in self._tags]
+        tags = list(dict.fromkeys([it[0] for it in spellings] + [it[-1] for it in spellings]))
+        if len(tags) > TAGS_MAX:
+            warn_once(
+                f"{self!r} has too many tags to match those that an f-string spells differently; "
+                f"use at most {TAGS_MAX // 2}"
+            )
+        return Miss(self._table, key, owner, tags[:TAGS_MAX], self._ttl, (*args, *kwargs.values()))
 
     def _method_attribute(self, instance: object, name: str) -> Any:
         """Called by the base class for an attribute of a bound method."""
         if name == "__wrapped__":
             return types.MethodType(self.__wrapped__, instance)
-        uses_instance = bool(self._parameters) and self._parameters[0] in self._key_parameters
-        if uses_instance and name in ("key", "invalidate", "invalidate_async"):
-            return functools.partial(getattr(self, name), instance)
-        return getattr(self, name)
+        attribute = getattr(self, name)
+        if not (self._receiver and name in _KEY_METHODS):
+            return attribute
+        if _CLASSMETHOD_BINDS or not isinstance(instance, type):
+            return functools.partial(attribute, instance)
+
+        def with_class(*args: object, **kwargs: object) -> object:
+            # Programs for these versions of Python may pass the class themselves.
+            is_class = args and isinstance(args[0], type) and instance in args[0].__mro__
+            is_given = self._receiver in kwargs or (is_class and not self._key_function)
+            return attribute(*args, **kwargs) if is_given else attribute(instance, *args, **kwargs)
+
+        return with_class
+
+    def _join_class(self, name: str) -> None:
+        """Prepares a function that is being decorated in the body of a class."""
+        frame = sys._getframe().f_back
+        while frame and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
+            frame = frame.f_back
+        if frame and frame.f_locals.get("__qualname__") == name.rpartition(".")[0]:
+            self._awaits_class = hasattr(inspect.unwrap(self), "__code__")
+            if self._receiver not in (None, "self") and not _CLASSMETHOD_BINDS:
+                frame.f_locals[f"__weft_mesh_{id(self)}__"] = _ClassMethod(cast(Any, self))
 
 
-def _claim(table: Table, shape: tuple[str, ...], key: str, function: Callable[..., object]) -> None:
+class _ClassMethod(classmethod):  # type: ignore[type-arg]
+    """Replaces `classmethod` above a cached function, so that `invalidate` gets the class.
+
+    It starts under a temporary name, because `classmethod` does not pass `__set_name__` on.
+    """
+
+    def __set_name__(self, owner: type, own_name: str) -> None:
+        # A dataclass with slots is created twice.
+        if own_name.startswith("__weft_mesh_"):
+            delattr(owner, own_name)
+        for name, value in list(vars(owner).items()):
+            if type(value) is classmethod and value.__func__ is self.__func__:
+                setattr(owner, name, self)
+
+    def __get__(self, instance: object, owner: type | None = None, /) -> Any:
+        return self.__func__.__get__(type(instance) if owner is None else owner, owner)
+
+
+def _claim(table: Table, key: Template, name: str, function: Callable[..., object]) -> None:
     """Refuses a second function with the same keys. A module that is run again may redefine one."""
     code = getattr(inspect.unwrap(function), "__code__", None)
-    name = getattr(function, "__qualname__", repr(function))
-    identity = (name, code.co_filename if code else "")
-    if (other := table.functions.setdefault(shape, identity)) != identity:
+    claim = (key, name, code.co_filename if code else "")
+    if (other := table.functions.setdefault(key.shape, claim))[1:] != claim[1:]:
         raise ValueError(
-            f"{name} and {other[0]} have the same keys in one cache ({key!r}); give each a prefix, "
-            f"as in key='{name.rpartition('.')[2]}:{key}'"
+            f"{name} and {other[1]} have the same keys in one cache ({key.text!r}); give each a "
+            f"prefix, as in key='{name.rpartition('.')[2]}:{key.text}'"
         )

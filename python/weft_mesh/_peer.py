@@ -19,7 +19,7 @@ from ._native import MeshError, Peer
 from ._settings import Duration
 
 if TYPE_CHECKING:
-    from ._loads import Flights
+    from ._flights import Flights
 
 logger = logging.getLogger("weft_mesh")
 
@@ -234,6 +234,11 @@ def hand_over(peer: Peer) -> None:
         logger.warning("an invalidation is queued, but not confirmed: %s", problem)
     if is_exiting():
         close()
+
+
+async def hand_over_async(peer: Peer) -> None:
+    """Like `hand_over`, without blocking the event loop."""
+    await to_thread(hand_over, peer)
 
 
 def _deadline(timeout: Duration) -> float:

@@ -1,96 +1,106 @@
 """Parses key and tag templates such as `user:{id}`. The native module formats them."""
 
-import dataclasses
-import inspect
+import re
 import string
-from collections.abc import Mapping
-from dataclasses import dataclass
-from inspect import Parameter
+from typing import Any
 
-from . import _native
-
-_VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+from . import _keys, _native
+from ._signatures import VARIADIC, Signature
 
 
-@dataclass(frozen=True)
 class Field:
     """A parameter or one of its attributes, and the literal text that follows it."""
 
-    label: str
-    parameter: str
-    # None for a keyword-only parameter.
-    position: int | None
-    # Has the parameter's default value, if there is one.
-    default: tuple[object, ...]
-    attributes: tuple[str, ...]
-    suffix: str = ""
+    def __init__(self, label: str, signature: Signature) -> None:
+        name, *attributes = label.split(".")
+        names = [it.name for it in signature.parameters.values() if it.kind not in VARIADIC]
+        if name not in names or not all(map(str.isidentifier, attributes)):
+            raise ValueError(
+                f"`{label}` is not one of the parameters ({', '.join(names)}) or an attribute of "
+                "one"
+            )
+        self.label, self.parameter, self.attributes, self.suffix = label, name, attributes, ""
+        # None for a keyword-only parameter.
+        self.position = signature.positional.index(name) if name in signature.positional else None
+        # Has the parameter's default value, if there is one.
+        self.default = (signature.defaults[name],) if name in signature.defaults else ()
 
 
-@dataclass(frozen=True)
 class Template:
-    """A template whose fields are bound to a function's parameters."""
+    """The template of a `key` or a `tag`, whose fields are bound to a function's parameters."""
 
-    prefix: str
-    fields: tuple[Field, ...]
-
-    @property
-    def shape(self) -> tuple[str, ...]:
-        """The literal parts, which are all that distinguishes the keys of two templates."""
-        return (self.prefix, *(field.suffix for field in self.fields))
-
-    def compile(self) -> _native.Template:
-        """Returns the formatter."""
+    def __init__(self, role: str, text: object, signature: Signature) -> None:
+        if not isinstance(text, str):
+            raise TypeError(f"a {role} template must be a str such as 'user:{{id}}', not {text!r}")
+        try:
+            prefix, fields = _parse(text, signature)
+        except ValueError as error:
+            raise ValueError(f"invalid {role} template {text!r}: {error}") from None
+        self.text, self._defaults = text, signature.defaults
+        # Whether the latest miss had a value such as a float, whose text begins with a backslash.
+        self.has_marked_value = False
+        self.parameters = {field.parameter for field in fields}
+        # The literal parts, which are all that distinguishes the keys of two templates.
+        self.shape = (prefix, *(field.suffix for field in fields))
         # A value ends at the first character of the text after it, unless that is escaped.
-        separators = sorted({field.suffix[0] for field in self.fields[:-1]})
-        return _native.Template(self.prefix, self.fields, ["\\", *separators] if separators else [])
+        self._separators = sorted({field.suffix[0] for field in fields[:-1]})
+        escaped = ["\\", *self._separators] if self._separators else []
+        self.native = _native.Template(prefix, fields, escaped, _keys.describe)
+
+    def tags(self, named: dict[str, Any]) -> list[str]:
+        """Returns the tag's text, and also what an f-string gives for the same arguments."""
+        text = _keys.check_tag(self.native.format(named)[0])
+        plain = self.text.format_map(self._defaults | named)
+        # No invalidation can name a text of another size.
+        return [text, plain] if 1 <= len(plain.encode()) <= _keys.TAG_BYTES_MAX else [text]
+
+    def can_produce(self, key: str) -> bool:
+        """Returns whether the key is escaped, and has no value in Python's own spelling."""
+        if self.has_marked_value and "\\" not in key:
+            return False
+        separators = re.escape("".join(self._separators))
+        value = rf"((?:[^\\{separators}]|\\.)*)" if separators else "(.*)"
+        match = re.fullmatch(value.join(map(re.escape, self.shape)), key, re.DOTALL)
+        return match is not None and {"None", "True", "False"}.isdisjoint(match.groups())
+
+    def resembles(self, key: str) -> bool:
+        """Returns whether an f-string with this template's text could give the key."""
+        rest = key.removeprefix(self.shape[0])
+        for literal in self.shape[1:-1]:
+            _, found, rest = rest.partition(literal)
+            if not found:
+                return False
+        is_framed = key.startswith(self.shape[0]) and rest.endswith(self.shape[-1])
+        return is_framed and bool(self.parameters) and any(self.shape)
 
 
-def of_all_parameters(signature: inspect.Signature) -> str:
+def of_all_parameters(signature: Signature) -> str:
     """Returns the default key template."""
     for position, parameter in enumerate(signature.parameters.values()):
-        if parameter.kind in _VARIADIC or (position == 0 and parameter.name in ("self", "cls")):
+        if parameter.kind in VARIADIC or (position == 0 and parameter.name in ("self", "cls")):
             raise TypeError(
                 f"`{parameter}` cannot be part of a key; give a template that names what "
-                "identifies the result, such as key='{id}' or key='{self.tenant}:{id}'"
+                "identifies the result, such as key='{id}' or key='{self.tenant}:{id}', or a key "
+                "function"
             )
     return ":".join(f"{{{name}}}" for name in signature.parameters)
 
 
-def parse(role: str, text: object, signature: inspect.Signature) -> Template:
-    """Parses the template of a `key` or a `tag`, or raises an error that quotes it."""
-    if not isinstance(text, str):
-        raise TypeError(f"a {role} template must be a str such as 'user:{{id}}', not {text!r}")
-    literals = [""]
+def _parse(text: str, signature: Signature) -> tuple[str, list[Field]]:
+    text.encode()
+    prefix = ""
     fields: list[Field] = []
-    try:
-        text.encode()
-        for literal, label, specification, conversion in string.Formatter().parse(text):
-            literals[-1] += literal
-            if label is None:
-                continue
-            if specification or conversion:
-                raise ValueError(f"the field `{label}` cannot have a format or a conversion")
-            # Escaping either of these characters would give the text of None.
-            if fields and literals[-1][:1] in ("", "\\", "N"):
-                raise ValueError(f"put a separator such as ':' before the field `{label}`")
-            fields.append(_field(label, signature.parameters))
-            literals.append("")
-    except ValueError as error:
-        raise ValueError(f"invalid {role} template {text!r}: {error}") from None
-    pairs = zip(fields, literals[1:], strict=True)
-    return Template(literals[0], tuple(dataclasses.replace(it, suffix=end) for it, end in pairs))
-
-
-def _field(label: str, parameters: Mapping[str, Parameter]) -> Field:
-    name, *attributes = label.split(".")
-    parameter = parameters.get(name)
-    if not parameter or parameter.kind in _VARIADIC or not all(map(str.isidentifier, attributes)):
-        names = ", ".join(it.name for it in parameters.values() if it.kind not in _VARIADIC)
-        raise ValueError(f"`{label}` is not one of the parameters ({names}) or an attribute of one")
-    return Field(
-        label=label,
-        parameter=name,
-        position=None if parameter.kind is Parameter.KEYWORD_ONLY else list(parameters).index(name),
-        default=() if parameter.default is Parameter.empty else (parameter.default,),
-        attributes=tuple(attributes),
-    )
+    for literal, label, specification, conversion in string.Formatter().parse(text):
+        if fields:
+            fields[-1].suffix += literal
+        else:
+            prefix += literal
+        if label is None:
+            continue
+        if specification or conversion:
+            raise ValueError(f"the field `{label}` cannot have a format or a conversion")
+        # Escaping either of these characters would give the text of None.
+        if fields and fields[-1].suffix[:1] in ("", "\\", "N"):
+            raise ValueError(f"put a separator such as ':' before the field `{label}`")
+        fields.append(Field(label, signature))
+    return prefix, fields

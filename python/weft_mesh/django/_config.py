@@ -1,14 +1,18 @@
 """Validates a near cache's entry in `CACHES`."""
 
+import contextlib
 import functools
 import os
 import re
 import sys
+from collections.abc import Iterator
 from typing import Any
 
 from django.conf import settings
 from django.core.cache import caches
 from django.core.cache.backends.base import BaseCache
+from django.core.cache.backends.db import BaseDatabaseCache
+from django.core.cache.backends.filebased import FileBasedCache
 from django.core.cache.backends.locmem import LocMemCache
 from django.core.cache.backends.redis import RedisCache
 from django.core.exceptions import ImproperlyConfigured
@@ -18,7 +22,7 @@ from .. import _cache, _project, _settings
 from .._table import Options, Table
 
 # The TTL is shorter than that of `Cache`, because a miss costs only one read of the store.
-_DEFAULTS = {"CAPACITY": 10_000, "TTL": 60, "MAX_STALENESS": None}
+_DEFAULTS = {"CAPACITY": 10_000, "TTL": 60, "MAX_STALENESS": None, "REPEAT_AFTER": None}
 
 
 def store_of(alias: object, near_class: type) -> BaseCache:
@@ -32,7 +36,7 @@ def store_of(alias: object, near_class: type) -> BaseCache:
     entry = caches.settings[alias]
     # Checked by class, because creating a near cache that leads back to this one would not end.
     try:
-        is_near = issubclass(import_string(entry["BACKEND"]), near_class)
+        is_near = issubclass(_class_of(entry), near_class)
     except ImportError as error:
         raise _error(f"cannot import the backend of {alias!r}: {error}") from error
     if is_near:
@@ -40,14 +44,34 @@ def store_of(alias: object, near_class: type) -> BaseCache:
     store = caches[alias]
     if isinstance(store, LocMemCache):
         raise _error(f"{alias!r} is a LocMemCache, which is separate in each process; {remedy}")
-    servers = entry.get("LOCATION", "")
+    return store
+
+
+def has_replicas(alias: str, store: BaseCache, table: Table) -> bool:
+    """Returns whether the store reads from Redis replicas, which can return an old value."""
+    entry = caches.settings[alias]
+    servers, options = entry.get("LOCATION", ""), entry.get("OPTIONS", {})
     servers = re.split("[;,]", servers) if isinstance(servers, str) else servers
-    if isinstance(store, RedisCache) and len(servers) > 1:
+    if isinstance(store, RedisCache) and len(servers) > 1 and not table.options.repeat_after:
         raise _error(
             f"{alias!r} reads from Redis replicas, which can return a value after its "
-            "invalidation; use an alias that lists only the primary"
+            "invalidation; set REPEAT_AFTER in OPTIONS, or use an alias that lists only the primary"
         )
-    return store
+    # Packages such as django-redis also treat further servers as replicas, unless they shard.
+    names = " ".join([*map(str, type(store).__mro__), str(options.get("CLIENT_CLASS"))]).lower()
+    is_replicated = "sentinel" in names or (len(servers) > 1 and "shard" not in names)
+    return is_replicated and ("redis" in names or "valkey" in names)
+
+
+def tables_over(alias: str, near_class: type) -> Iterator[Table]:
+    """Yields the table of each near cache in `CACHES` whose store may be that of `alias`."""
+    for entry in caches.settings.values():
+        # An entry that is invalid has no copies, and raises its own error when it is used.
+        with contextlib.suppress(ImportError, KeyError, TypeError, ImproperlyConfigured):
+            other = entry["LOCATION"]
+            is_near = other in caches.settings and issubclass(_class_of(entry), near_class)
+            if is_near and _place_of(other) == _place_of(alias):
+                yield table_of(other, entry.get("OPTIONS", {}))
 
 
 def table_of(alias: str, given: object) -> Table:
@@ -65,7 +89,12 @@ def table_of(alias: str, given: object) -> Table:
         raise _error(f"set a valid NAMESPACE in OPTIONS: {error}") from None
     try:
         options = _cache.options_of(
-            chosen["CAPACITY"], chosen["TTL"], chosen["MAX_STALENESS"], copy=False
+            chosen["CAPACITY"],
+            chosen["TTL"],
+            chosen["MAX_STALENESS"],
+            copy=False,
+            repeat_after=chosen["REPEAT_AFTER"],
+            grace=None,
         )
         return _shared_table(namespace, options)
     except (TypeError, ValueError) as error:
@@ -79,6 +108,19 @@ def _shared_table(namespace: str, options: Options) -> Table:
     name = settings.SETTINGS_MODULE or os.environ.get("DJANGO_SETTINGS_MODULE", "")
     file = getattr(sys.modules.get(name), "__file__", None)
     return _cache.table_of(namespace, options, _project.of_file(file))
+
+
+def _place_of(alias: str) -> str:
+    """Identifies a store's table or directory. Any two server addresses may lead to one server."""
+    entry = caches.settings[alias]
+    location = str(entry.get("LOCATION"))
+    if issubclass(_class_of(entry), FileBasedCache):
+        return os.path.realpath(location)
+    return location.lower() if issubclass(_class_of(entry), BaseDatabaseCache) else ""
+
+
+def _class_of(entry: dict[str, Any]) -> Any:
+    return import_string(entry["BACKEND"])
 
 
 def _error(message: str) -> ImproperlyConfigured:

@@ -6,8 +6,9 @@ Two calls thus share a copy exactly if they share an entry in the store.
 """
 
 import contextlib
+import functools
 import pickle
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Set
 from datetime import timedelta
 from typing import Any
 
@@ -17,21 +18,20 @@ from django.core.cache.backends.db import BaseDatabaseCache
 from django.db import connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._loads import MISSING, encode
-from .._native import Reservation, Store
-from .._table import ANY_OWNER, KEY_BYTES_MAX, Invalidation, Table
+from .. import _peer
+from .._keys import KEY_BYTES_MAX
+from .._native import Reservation
+from .._orm.django import transaction_of
+from .._table import ANY_OWNER, Change, Table, warn_once
+from .._values import MISSING, encode
 from . import _config
-from ._commit import invalidate_at_end, is_in_transaction
+from ._commit import defer
 from ._shared import Shared, seconds_until
 
 # These are stored as they are. Any other value is stored as its pickle, which is the only `bytes`.
 _IMMUTABLE = frozenset({type(None), bool, int, float, str})
 # Keeps the lifetime of a copy without a deadline or TTL within the range of the clock.
 _LIFETIME_MAX = timedelta(days=365)
-
-# The slots that open transactions in this process have written, or None for all of a table. No
-# thread copies them, because the writer would then hit the old value instead of reading its own.
-_uncommitted: dict[object, tuple[Table, Collection[str] | None]] = {}
 
 
 class NearCache(BaseCache):
@@ -43,7 +43,7 @@ class NearCache(BaseCache):
     - `CAPACITY`: the maximum number of copies in each process. 10,000 by default.
     - `TTL`: the seconds for which a copy is served at most, or None. 60 by default. It bounds the
       effect of changes that publish no invalidation, such as direct writes to the store.
-    - `MAX_STALENESS`: see `Cache`. None by default.
+    - `MAX_STALENESS` and `REPEAT_AFTER`: see `Cache`. None by default.
     - `NAMESPACE`: the name in the mesh. `django.<LOCATION>` by default.
     """
 
@@ -51,8 +51,11 @@ class NearCache(BaseCache):
         self._store = store = _config.store_of(location, NearCache)
         self._table = _config.table_of(location, params.get("OPTIONS", {}))
         super().__init__({"TIMEOUT": store.default_timeout, "VERSION": store.version} | params)
-        self._shared = Shared(store)
-        self._lookup = self._table.store.get
+        self._location, self._shared = location, Shared(store)
+        self._has_replicas = _config.has_replicas(location, store, self._table)
+        # Only a table takes part in the caller's transaction.
+        copies = self._table.store
+        self._lookup = copies.get if isinstance(store, BaseDatabaseCache) else copies.get_committed
         self._renames = bool(
             self.key_prefix
             or params.get("KEY_FUNCTION")
@@ -114,9 +117,9 @@ class NearCache(BaseCache):
         version: int | None = None,
     ) -> bool:
         name, version, slot = self._locate(key, version)
-        with self._changing([slot]) as invalidations:
+        with self._changing([slot]) as changes:
             if not (is_added := self._shared.add(name, value, self._timeout(timeout), version)):
-                invalidations.clear()
+                changes.clear()
         return is_added
 
     def touch(
@@ -230,19 +233,33 @@ class NearCache(BaseCache):
     def _fetch(self, keys: list[Any], version: int | None) -> dict[Any, Any]:
         """Reads from the store, and keeps the copies that no invalidation has overtaken."""
         names, version, slots = self._locate_many(keys, version)
-        reservations = {}
-        # A transaction may read an old snapshot, or writes that will be rolled back.
-        if self._table.open() is not None and not self._transaction(for_write=False):
-            reservations = {
-                key: self._table.store.reserve(slot, ANY_OWNER, [])
-                for key, slot in slots.items()
-                if _fits(slot)
-            }
+        reserve = self._reserver()
+        reservations = {
+            key: reserve(slot) for key, slot in slots.items() if reserve and _fits(slot)
+        }
         found = self._shared.get_many(names.values(), version)
         for key, reservation in reservations.items():
-            if names[key] in found and not self._is_uncommitted(slots[key]):
+            if reservation and names[key] in found:
                 self._fill(reservation, slots[key], *found[names[key]])
         return {key: found[name][0] for key, name in names.items() if name in found}
+
+    def _reserver(self) -> Callable[[str], Reservation | None] | None:
+        """Returns the source of reservations for a read of the store, if it may be copied."""
+        table, connection = self._table, self._connection(for_write=False)
+        if table.open() is None:
+            return None
+        may_lag = self._has_replicas or connection is not self._connection(for_write=True)
+        if may_lag and not table.options.repeat_after:
+            warn_once(
+                f"NearCache keeps no copies of {self._location!r}, which reads from replicas; set "
+                "REPEAT_AFTER above their lag in its OPTIONS, or read from the primary"
+            )
+            return None
+        transaction = transaction_of(connection) if connection else None
+        if transaction and transaction.snapshot:
+            reserve = functools.partial(transaction.snapshot.reserve, table)
+            return None if transaction.has_written else reserve
+        return table.store.reserve
 
     def _fill(self, reservation: Reservation, slot: str, value: Any, deadline: float) -> None:
         if seconds_until(deadline) <= 0:
@@ -251,52 +268,52 @@ class NearCache(BaseCache):
             stored = encode(slot, value, copies=type(value) not in _IMMUTABLE)
         except TypeError:
             # The store's serializer may support values that pickle does not.
+            stored = MISSING
+        if stored is MISSING:
             return
         limit = self._table.options.ttl or _LIFETIME_MAX
         # Read again, because pickling a large value takes time.
         if (seconds := min(seconds_until(deadline), limit.total_seconds())) > 0:
-            reservation.fill(stored, timedelta(seconds=seconds))
+            reservation.fill(stored, ANY_OWNER, [], timedelta(seconds=seconds))
 
-    def _is_uncommitted(self, slot: str) -> bool:
-        return any(
-            table is self._table and (slots is None or slot in slots)
-            for table, slots in _uncommitted.copy().values()
-        )
-
-    def _transaction(self, *, for_write: bool) -> BaseDatabaseWrapper | None:
-        """Returns the store's connection, if the store is a table and a transaction is open."""
+    def _connection(self, *, for_write: bool) -> BaseDatabaseWrapper | None:
+        """Returns the store's connection, if the store is a table."""
         if not isinstance(self._store, BaseDatabaseCache):
             return None
         route = router.db_for_write if for_write else router.db_for_read
-        connection = connections[route(self._store.cache_model_class)]
-        return connection if is_in_transaction(connection) else None
+        return connections[route(self._store.cache_model_class)]
 
     @contextlib.contextmanager
-    def _changing(self, slots: Iterable[str] | None) -> Iterator[list[Invalidation]]:
+    def _changing(self, slots: Iterable[str] | None) -> Iterator[list[Change]]:
         """Invalidates the slots, or all, after a write. Even one that raises may take effect.
 
         A block that is known to have changed nothing can empty the yielded list.
         """
-        changed = None if slots is None else frozenset(filter(_fits, slots))
-
-        def invalidation(store: Store) -> None:
-            if changed is None:
-                store.invalidate_all()
-            elif changed:
-                store.invalidate_keys(list(changed))
-
-        if connection := self._transaction(for_write=True):
-            token = object()
-            invalidate_at_end(
-                connection, self._table, invalidation, lambda: _uncommitted.pop(token)
-            )
-            _uncommitted[token] = (self._table, changed)
-        invalidations: list[Invalidation] = [invalidation]
+        keys = None if slots is None else list(filter(_fits, slots))
+        changes = [Change(table, keys) for table in self._affected_tables] if keys != [] else []
+        if connection := self._connection(for_write=True):
+            for change in changes:
+                defer(connection, change)
+        # The readers' repeats then follow the write, even if this process dies.
+        _publish([change for change in changes if change.table.options.repeat_after])
         try:
-            yield invalidations
+            yield changes
+        except BaseException as error:
+            # After a timeout, the store may still apply the write. These errors are refusals.
+            if not isinstance(error, TypeError | ValueError):
+                _publish(changes, is_in_doubt=True)
+            raise
         finally:
-            for pending in invalidations:
-                self._table.invalidate(pending)
+            _publish(changes)
+
+    @functools.cached_property
+    def _affected_tables(self) -> Set[Table]:
+        return {self._table, *_config.tables_over(self._location, NearCache)}
+
+
+def _publish(changes: list[Change], *, is_in_doubt: bool = False) -> None:
+    if peers := [change.publish(is_in_doubt=is_in_doubt) for change in changes]:
+        _peer.hand_over(peers[-1])
 
 
 def _fits(slot: str) -> bool:

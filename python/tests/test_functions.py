@@ -1,0 +1,256 @@
+"""Decorators below `cached`, key functions, and the kinds of function that applications have."""
+
+import asyncio
+import contextlib
+import dataclasses
+import functools
+import inspect
+import io
+import itertools
+import sqlite3
+import sys
+from unittest import mock
+
+import pydantic
+import pytest
+import tenacity
+import wrapt
+from asgiref.sync import sync_to_async
+
+from support import eventually
+
+
+def with_session(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        with contextlib.nullcontext("session") as session:
+            return function(session, *args, **kwargs)
+
+    return wrapper
+
+
+@wrapt.decorator
+def with_hidden_session(function, _instance, args, kwargs):
+    return function("session", *args, **kwargs)
+
+
+@contextlib.contextmanager
+def traced():
+    yield
+
+
+def orders(session, user_id, page=1):
+    return [user_id, page]
+
+
+def test_wrapper_that_supplies_an_argument_keeps_users_apart(cache):
+    cached = cache.cached(key="{user_id}:{page}", tags=["user:{user_id}"])(with_session(orders))
+    assert [cached(user, 1) for user in range(100)] == [[user, 1] for user in range(100)]
+    for invalidate in (
+        lambda: cached.invalidate(user_id=7),
+        lambda: cache.invalidate_tag("user:7"),
+    ):
+        assert cached(7) is cached(user_id=7) is cache.get("7:1")
+        invalidate()
+        assert cache.get("7:1") is None
+
+
+def test_wrapper_that_supplies_a_field_of_the_key_is_refused(cache):
+    with pytest.raises(ValueError, match=r"`session` is not one of the parameters \(user_id, page"):
+        cache.cached(key="{session}:{user_id}")(with_session(orders))
+
+
+def test_wrapper_of_unknown_effect_warns_and_caches_only_clear_calls(cache, caplog):
+    cached = cache.cached(key="{user_id}:{page}")(with_hidden_session(orders))
+    assert cached(user_id=7) is cached(user_id=7)
+    assert not caplog.text
+    assert [cached(1, 1), cached(2, 1), cached(3)] == [[1, 1], [2, 1], [3, 1]]
+    assert caplog.text.count("are not cached, because a decorator") == 1
+
+
+@pytest.mark.parametrize("decorate", [traced(), tenacity.retry, functools.lru_cache(0)])
+def test_wrapper_that_forwards_its_arguments_changes_nothing(cache, caplog, decorate):
+    cached = cache.cached(key="{user_id}:{page}")(decorate(orders))
+    assert cached("a", 7) is cached("b", 7, 1) is cache.get("7:1")
+    assert not caplog.text
+
+
+def test_wrapper_option_is_not_ignored_by_the_default_key(cache):
+    def name(number):
+        return f"user{number}"
+
+    @cache.cached
+    @functools.wraps(name)
+    def shouted(*args, upper=False, **kwargs):
+        return name(*args, **kwargs).upper() if upper else name(*args, **kwargs)
+
+    assert [shouted(1), shouted(1, upper=True), cache.get(1)] == ["user1", "USER1", "user1"]
+
+
+def test_wrapper_from_partial_binds_its_arguments(cache):
+    partial = functools.wraps(orders)(functools.partial(orders, "session"))
+    cached = cache.cached(key="{user_id}:{page}")(partial)
+    assert [cached(1, 1), cached(2, 1), cache.get("2:1")] == [[1, 1], [2, 1], [2, 1]]
+
+
+def test_invalid_call_raises_although_its_key_is_cached(cache):
+    function = cache.cached(lambda number, page=1: number)
+    function(1)
+    for args, kwargs in [((1, 1, 1), {}), ((1,), {"pgae": 2}), ((1,), {"number": 2})]:
+        with pytest.raises(TypeError, match="argument"):
+            function(*args, **kwargs)
+
+
+def test_key_function_takes_the_arguments_of_the_call(cache):
+    class Shop:
+        name = "north"
+
+        @cache.cached(key=lambda self, *ids: (self.name, *sorted(ids)), tags=["{self.name}"])
+        def stock(self, *ids):
+            return set(ids)
+
+    for invalidate in (
+        lambda: Shop().stock.invalidate(2, 1),
+        lambda: cache.invalidate(("north", 1, 2)),
+        lambda: cache.invalidate_tag("north"),
+    ):
+        first = Shop().stock(1, 2)
+        assert Shop().stock(2, 1) is first != Shop().stock(1)
+        invalidate()
+        assert Shop().stock(1, 2) is not first
+    with pytest.raises(TypeError, match="list"):
+        cache.cached(key=list)(dict)()
+
+
+def test_annotation_can_name_the_enclosing_class(cache):
+    # Annotations are lazy by default from Python 3.14 on.
+    source = "from __future__ import annotations\n" * (sys.version_info < (3, 14))
+    source += (
+        "class User:\n @cache.cached(key='boss')\n @traced()\n def boss(self) -> User: return self"
+    )
+    exec(source, scope := {"cache": cache, "traced": traced})
+    assert scope["User"]().boss() is scope["User"]().boss()
+
+
+def test_method_of_a_pydantic_model(cache):
+    class User(pydantic.BaseModel):
+        id: int
+
+        @cache.cached(key="{self.id}")
+        def groups(self):
+            return [self.id]
+
+        @classmethod
+        @cache.cached(key="{cls.__name__}:{number}")
+        def find(cls, number):
+            return cls(id=number)
+
+    assert User.find(1).groups() is User(id=1).groups()
+    User(id=1).groups.invalidate()
+    assert (cache.get(1), list(User.model_fields)) == (None, ["id"])
+    assert not inspect.isfunction(User.groups)
+
+
+@pytest.mark.parametrize("decorate", [lambda cls: cls, dataclasses.dataclass(slots=True)])
+def test_class_method_invalidates_for_its_class(cache, decorate):
+    @decorate
+    class Base:
+        @classmethod
+        @cache.cached(key="{cls.__name__}:{number}")
+        def find(cls, number):
+            return cls()
+
+    class Child(Base):
+        pass
+
+    base, child = Base.find(1), Child().find(1)
+    Child.find.invalidate(number=1)
+    assert (Base.find(1) is base, Child.find(1) is child) == (True, False)
+    assert not [name for name in vars(Base) if "weft" in name]
+    if sys.version_info >= (3, 13):
+        assert Base.find.key(Base, 1) == Base.find.key(cls=Base, number=1) == Base.find.key(1)
+
+
+def test_sync_to_async_function_is_awaited(cache):
+    cached = cache.cached(key="{user_id}")(sync_to_async(orders))
+    assert asyncio.run(cached("a", 7)) is asyncio.run(cached("b", 7)) is cache.get(7)
+
+
+def test_iterator_is_refused(cache):
+    class Stream:
+        async def __anext__(self):
+            raise StopAsyncIteration
+
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        for value in (db.execute("SELECT 1"), reversed([1]), enumerate("a"), iter({}), Stream()):
+            with pytest.raises(TypeError, match="only once"):
+                cache.get_or_load("key", lambda value=value: value)
+
+
+def test_iterator_that_callers_do_not_use_up_still_works(cache, new_cache, caplog):
+    def twice(cache, key, loader, read):
+        return [read(cache.get_or_load(key, loader)) for _ in range(2)]
+
+    assert twice(new_cache(copy=True), 0, lambda: reversed([1]), list) == [[1], [1]]
+    assert len(set(twice(cache, "mock", mock.MagicMock, id))) == 1
+    assert twice(cache, "file", lambda: io.StringIO("a"), list) == [["a"], ["a"]]
+    assert twice(cache, "cycle", lambda: itertools.cycle("ab"), next) == ["a", "b"]
+    assert len(caplog.records) == 2
+
+
+def test_ttl_of_a_function_replaces_that_of_the_cache(new_cache):
+    for cache_ttl, brief_ttl, lasting_ttl in [(None, 0.05, None), (0.05, None, 3_600)]:
+        cache = new_cache(ttl=cache_ttl)
+        lasting = cache.cached(key="lasting", ttl=lasting_ttl)(list)
+        first = lasting()
+        cache.cached(key="brief", ttl=brief_ttl)(list)()
+        eventually(functools.partial(cache.get, "brief"), None)
+        assert (lasting() is first, cache.stats().fills) == (True, 2)
+
+
+def failing_after_first(cache):
+    """Returns a function whose only result has expired."""
+    results = [["first"]]
+    function = cache.cached(key="key", tags=["tag"], ttl=0.05)(lambda: results.pop())
+    function()
+    eventually(lambda: cache.get("key"), None)
+    return function
+
+
+@pytest.mark.parametrize("copy", [False, True])
+@pytest.mark.parametrize(
+    ("method", "args"), [("invalidate", ["key"]), ("invalidate_tag", ["tag"]), ("clear", [])]
+)
+def test_grace_serves_an_expired_value_until_it_is_invalidated(
+    new_cache, caplog, copy, method, args
+):
+    async def fail():
+        raise OSError
+
+    function = failing_after_first(cache := new_cache(grace=3_600, copy=copy))
+    assert function() == asyncio.run(cache.get_or_load_async("key", fail)) == ["first"]
+    assert "IndexError" in caplog.text
+    assert (cache.get_or_load("derived", function), cache.get("derived")) == (["first"], None)
+    getattr(cache, method)(*args)
+    with pytest.raises(IndexError):
+        function()
+
+
+def test_grace_ends(new_cache):
+    function = failing_after_first(new_cache(grace=0.05))
+    with pytest.raises(IndexError):
+        eventually(function, "never")
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"grace": 0}, "grace must be positive"),
+        ({"grace": 1, "max_staleness": 1}, "remove one"),
+        ({"repeat_after": 0.01}, "from 0.1 to 60"),
+        ({"repeat_after": 61}, "from 0.1 to 60"),
+    ],
+)
+def test_unusable_durations_are_refused(new_cache, options, message):
+    with pytest.raises(ValueError, match=message):
+        new_cache(**options)

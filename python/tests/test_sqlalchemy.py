@@ -1,0 +1,205 @@
+"""SQLAlchemy's sessions and connections, over SQLite with snapshot isolation."""
+
+import asyncio
+import contextlib
+import contextvars
+import gc
+import os
+import signal
+
+import pytest
+from sqlalchemy import create_engine, event, select, update
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session
+
+import weft_mesh as weft
+from support import eventually, worker
+from weft_mesh.sqlalchemy import invalidate_on_commit
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class User(Base):
+    __tablename__ = "users"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    name: Mapped[str]
+
+
+RENAME = update(User).where(User.id == 1).values(name="new")
+
+
+@pytest.fixture
+def engine(tmp_path):
+    engine = create_engine(f"sqlite:///{tmp_path}/db", connect_args={"isolation_level": None})
+    pragmas = "PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF"
+    event.listen(engine, "connect", lambda db, _: db.executescript(pragmas))
+    event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    Base.metadata.create_all(engine)
+    with Session(engine) as session, session.begin():
+        session.add_all([User(id=1, name="old"), User(id=2, name="same")])
+    assert weft.ready()
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def name(cache):
+    @cache.cached(key="{number}")
+    def name(db, number):
+        return db.scalar(select(User.name).where(User.id == number))
+
+    return name
+
+
+@pytest.fixture
+def other(engine, name):
+    """Reads the name, or changes it, as another request."""
+
+    def request(writes):
+        with Session(engine) as session, session.begin():
+            if writes:
+                session.execute(RENAME)
+                invalidate_on_commit(session, name, 1)
+            return name(session, 1)
+
+    return lambda *, writes=False: contextvars.Context().run(request, writes)
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback", "close"])
+@pytest.mark.parametrize("is_early", [False, True])
+@pytest.mark.parametrize("kind", ["session", "scoped", "connection"])
+def test_writer_alone_sees_its_write_until_the_commit(
+    cache, engine, name, other, kind, is_early, end
+):
+    scoped = scoped_session(lambda: Session(engine))
+    db = {"session": scoped, "scoped": lambda: scoped, "connection": engine.connect}[kind]()
+    with contextlib.closing(db):
+        invalidate_on_commit(db, name, 1) if is_early else None
+        with db.begin_nested():
+            db.execute(RENAME)
+            assert (name(db, 1), other()) == ("new", "old")
+            None if is_early else invalidate_on_commit(db, name, number=1)
+        assert (other(), name(db, 1)) == ("old", "new")
+        getattr(db, end)()
+        assert other() == cache.get(1) == ("new" if end == "commit" else "old")
+
+
+@pytest.mark.parametrize("kind", ["session", "connection"])
+def test_reader_stores_only_what_has_not_changed_since(cache, engine, name, other, kind):
+    with Session(engine) if kind == "session" else engine.connect() as db:
+        # Frameworks run a request's steps in different contexts.
+        contextvars.Context().run(db.scalar, select(User.id))
+        other(writes=True)
+        cache.invalidate("page")
+        assert (cache.get_or_load("page", lambda: name(db, 1)), name(db, 2)) == ("old", "same")
+        assert [cache.get(key) for key in (1, "page", 2)] == [None, None, "same"]
+        assert other() == name(db, 1) == "new"
+
+
+@pytest.mark.parametrize("has_committed", [False, True])
+@pytest.mark.parametrize("how", ["get", "query", "argument"])
+def test_row_that_a_session_holds_is_not_stored(cache, engine, other, how, has_committed):
+    with Session(engine, expire_on_commit=False) as session:
+        held = session.get(User, 1)
+        session.commit() if has_committed else None
+        other(writes=True)
+        read = {
+            "get": lambda: cache.get_or_load(1, lambda: session.get(User, 1).name),
+            "query": lambda: cache.get_or_load(1, lambda: session.scalar(select(User)).name),
+            "argument": lambda: cache.cached(key="1")(lambda user: user.name)(held),
+        }
+        assert (read[how](), cache.get(1)) == ("old", None)
+
+
+def test_change_that_is_not_flushed_is_not_stored(cache, engine):
+    with Session(engine) as session:
+        session.get(User, 1).name = "new"
+        assert cache.get_or_load(1, lambda: session.get(User, 1).name) == "new"
+    assert cache.get(1) is None
+
+
+def test_loader_can_commit_a_transaction_of_its_own(cache, engine):
+    def create():
+        with Session(engine) as session, session.begin():
+            return session.execute(RENAME).rowcount
+
+    assert cache.get_or_load(1, create) == cache.get(1) == 1
+
+
+def test_session_in_an_outer_transaction_invalidates_at_its_commit(engine, name, other):
+    with engine.begin() as connection:
+        with Session(connection) as session, session.begin():
+            invalidate_on_commit(session, name, 1)
+            session.get(User, 1).name = "new"
+        assert other() == "old"
+    assert other() == "new"
+
+
+def test_commit_keeps_the_order_and_precedes_listeners(cache, engine, published):
+    with Session(engine) as session, session.begin():
+        event.listen(session, "after_commit", lambda _: published.append("listener"))
+        invalidate_on_commit(session, cache, "user")
+        session.execute(RENAME)
+        invalidate_on_commit(session, cache, "page")
+        published.clear()
+    assert published[-3:] == ["user", "page", "listener"]
+
+
+def test_commit_that_fails_covers_a_late_effect(cache, engine, name, other):
+    with Session(engine) as session:
+        event.listen(session.connection(), "commit", lambda _: 1 / 0)
+        invalidate_on_commit(session, name, 1)
+        with pytest.raises(ZeroDivisionError):
+            session.commit()
+    engine.dispose()
+    assert other() == "old"
+    eventually(lambda: cache.get(1), None)
+
+
+def test_dropped_session_stops_bypassing(cache, engine):
+    Session(engine).execute(RENAME)
+    gc.collect()
+    assert cache.get_or_load(1, int) == cache.get(1) == 0
+
+
+def test_autocommit_connection_is_no_transaction(cache, engine, name):
+    automatic = create_engine(engine.url, isolation_level="AUTOCOMMIT")
+    with automatic.connect() as connection:
+        connection.execute(RENAME)
+        invalidate_on_commit(connection, name, 1)
+        assert name(connection, 1) == cache.get(1) == "new"
+    automatic.dispose()
+
+
+def test_async_commit_waits_for_a_peer_without_blocking_the_loop(
+    engine, name, other, tmp_path, caplog, monkeypatch
+):
+    # Only the loop resumes the peer, so a wait that blocked it would not end.
+    monkeypatch.setattr("weft_mesh._peer._HANDOVER_WAIT_S", 3_600)
+
+    async def main(peer):
+        async_engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/db")
+        async with AsyncSession(async_engine) as session:
+            await session.execute(RENAME)
+            peer.send_signal(signal.SIGSTOP)
+            os.waitpid(peer.pid, os.WUNTRACED)
+            invalidate_on_commit(session, name, 1)
+            assert (await session.run_sync(name, 1), other()) == ("new", "old")
+            asyncio.get_running_loop().call_soon(peer.send_signal, signal.SIGCONT)
+            await session.commit()
+        await async_engine.dispose()
+
+    with worker(tmp_path, "import weft_mesh as weft\n") as peer:
+        assert peer("weft.ready()")
+        asyncio.run(main(peer.process))
+    assert other() == "new"
+    assert "not confirmed" not in caplog.text
+
+
+def test_results_and_other_arguments_are_refused(cache, engine):
+    with Session(engine) as session, pytest.raises(TypeError, match="only once"):
+        cache.get_or_load(1, lambda: session.scalars(select(User)))
+    with pytest.raises(TypeError, match="expected an SQLAlchemy session"):
+        invalidate_on_commit(engine, cache, 1)

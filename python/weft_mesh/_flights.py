@@ -1,0 +1,135 @@
+"""A load in flight, and the threads, tasks and greenlets that wait for it."""
+
+import contextlib
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from typing import Any
+
+from . import _native
+from ._table import Table
+from ._transactions import Reads
+from ._values import MISSING
+
+# Callers stop waiting for a load of this age. It may hang, or need a lock that one of them holds.
+WAIT_MAX_S = 30.0
+
+# The loads in flight, by key and owner. Each has a running caller, which bounds their number.
+Flights = dict[tuple[str, int], "Flight"]
+
+_enclosing: ContextVar["Flight | None"] = ContextVar("weft_mesh_load", default=None)
+
+
+class Flight:
+    """One attempt to load a key, which lasts for a `with` block."""
+
+    def __init__(self, table: Table, flights: Flights, slot: tuple[str, int], arrival: int) -> None:
+        self.table, self.flights, self.slot, self.arrival = table, flights, slot, arrival
+        self._reservation = table.store.reserve(slot[0])
+        self.reads = Reads()
+        self.began_in_snapshot = self.reads.snapshot is not None
+        self.thread = threading.get_ident()
+        self.enclosing = _enclosing.get()
+        self.overdue_at = time.monotonic() + WAIT_MAX_S
+        self.is_done = False
+        # Whether the outcome is only for this flight's own caller.
+        self.is_private = False
+        self.stored: Any = MISSING
+        self.error: Exception | None = None
+        # The waiter that loads instead, if this flight's caller was cancelled or interrupted.
+        self.heir: Flight | None = None
+        self.wakers: dict[Flight, Callable[[], object]] = {}
+        # The flights that this one is running or waiting for.
+        self.needs: list[Flight] = []
+
+    def __enter__(self) -> "Flight":
+        if self.enclosing:
+            self.enclosing.needs.append(self)
+        _enclosing.set(self)
+        self.reads.begin()
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        self.is_private |= bool(self.reads.snapshot) or not self.reads.is_storable()
+        if isinstance(error, Exception):
+            self.error = error
+        elif error and (waiters := list(self.wakers)) and self.flights.get(self.slot) is self:
+            # The newest caller has the most time left before its own timeout.
+            self._pass_on(max(waiters, key=lambda it: it.arrival))
+        self.is_done = True
+        self.withdraw()
+        for waiter, wake in self.wakers.copy().items():
+            try:
+                wake()
+            except RuntimeError:
+                # Its event loop has been closed.
+                waiter.withdraw()
+        # The garbage collector closes an abandoned coroutine in an unrelated context.
+        if _enclosing.get() is self:
+            self.reads.end()
+            _enclosing.set(self.enclosing)
+        if self.enclosing:
+            self.enclosing.needs.remove(self)
+            self.enclosing = None
+
+    def reservation(self) -> _native.Reservation | None:
+        """Returns the permit to store the result, which is as old as any data that it has read."""
+        if not self.reads.is_storable():
+            return None
+        snapshot = self.reads.snapshot
+        return snapshot.reserve(self.table, self.slot[0]) if snapshot else self._reservation
+
+    def withdraw(self) -> None:
+        """Keeps further callers from waiting for this flight."""
+        if self.flights.get(self.slot) is self:
+            self.flights.pop(self.slot, None)
+
+    def depends_on(self, other: "Flight") -> bool:
+        """Returns whether this flight cannot end before `other`."""
+        pending, seen = [self], set()
+        while pending:
+            if (flight := pending.pop()) not in seen:
+                seen.add(flight)
+                pending.extend(flight.needs)
+        return other in seen
+
+    def wait(self, waiter: "Flight") -> None:
+        """Blocks until the flight is done or overdue."""
+        # Looked up now, because gevent may have replaced it.
+        lock = threading.Lock()
+        lock.acquire()
+        with self._waking(waiter, lock.release):
+            if not self.is_done:
+                lock.acquire(timeout=self._time_left())
+
+    async def wait_async(self, waiter: "Flight") -> None:
+        """Like `wait`. The flight may belong to another thread or event loop."""
+        import asyncio  # See `_async`.
+
+        loop, event = asyncio.get_running_loop(), asyncio.Event()
+        timer = loop.call_later(self._time_left(), event.set)
+        try:
+            with self._waking(waiter, lambda: loop.call_soon_threadsafe(event.set)):
+                if not self.is_done:
+                    await event.wait()
+        finally:
+            timer.cancel()
+
+    def _pass_on(self, heir: "Flight") -> None:
+        heir.overdue_at = time.monotonic() + WAIT_MAX_S
+        self.heir = self.flights[self.slot] = heir
+        # Its thread may have stopped waiting just now.
+        if heir.is_done:
+            heir.withdraw()
+
+    def _time_left(self) -> float:
+        return max(0.0, self.overdue_at - time.monotonic())
+
+    @contextlib.contextmanager
+    def _waking(self, waiter: "Flight", waker: Callable[[], object]) -> Iterator[None]:
+        self.wakers[waiter] = waker
+        try:
+            yield
+        finally:
+            del self.wakers[waiter]

@@ -1,0 +1,124 @@
+"""Tracks Django's transactions. It has no signals for them, so this wraps its methods."""
+
+from collections.abc import Callable
+from typing import Any
+
+from django.conf import settings
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.utils import CursorWrapper
+from django.db.transaction import Atomic, get_connection
+
+from .. import _peer
+from .._transactions import Snapshot, Transaction
+from .sql import may_write
+from .wrapping import around
+
+# The attribute of a connection that has its transaction, or None before the first statement. It is
+# absent if the transaction began before these hooks were installed.
+_STATE = "_weft_mesh_transaction"
+# The methods of drivers that Django passes through, and that can write.
+_BULK_METHODS = frozenset({"copy", "copy_expert", "copy_from", "executescript"})
+
+
+def transaction_of(connection: BaseDatabaseWrapper) -> Transaction | None:
+    """Returns the connection's open transaction, without connecting."""
+    if not _is_in_transaction(connection):
+        return None
+    state = vars(connection)
+    transaction: Transaction | None = state.get(_STATE)
+    if transaction is None:
+        is_late = _STATE not in state and connection.connection is not None
+        transaction = state[_STATE] = Transaction(Snapshot(is_late=is_late))
+        transaction.use(writes=is_late)
+    transaction.enter()
+    return transaction
+
+
+def is_test_block(block: Atomic) -> bool:
+    """Returns whether `TestCase` has opened the block. Its tests cache as if in autocommit mode."""
+    return getattr(block, "_from_testcase", False)
+
+
+def _is_in_transaction(connection: BaseDatabaseWrapper) -> bool:
+    if connection.atomic_blocks:
+        return not is_test_block(connection.atomic_blocks[-1])
+    if connection.connection is None:
+        return not connection.settings_dict["AUTOCOMMIT"]
+    return not connection.autocommit
+
+
+def _end(connection: BaseDatabaseWrapper) -> None:
+    state = vars(connection)
+    transaction, state[_STATE] = state.get(_STATE), None
+    if transaction and (peer := transaction.end()):
+        _peer.hand_over(peer)
+
+
+def _note(cursor: CursorWrapper, statement: Any = None) -> None:
+    if transaction := transaction_of(cursor.db):
+        # Psycopg also accepts statements that are composed of objects.
+        if hasattr(statement, "as_string"):
+            statement = statement.as_string(cursor.cursor)
+        transaction.use(writes=transaction.has_written or may_write(statement))
+
+
+@around(CursorWrapper, "execute", "executemany", "callproc")
+def _execute(
+    original: Callable[..., Any], cursor: CursorWrapper, /, *args: Any, **kwargs: Any
+) -> Any:
+    _note(cursor, args[0] if args else kwargs.get("sql"))
+    return original(cursor, *args, **kwargs)
+
+
+@around(CursorWrapper, "__getattr__")
+def _forward(original: Callable[..., Any], cursor: CursorWrapper, name: str) -> Any:
+    attribute = original(cursor, name)
+    if name in _BULK_METHODS:
+        _note(cursor)
+    return attribute
+
+
+@around(BaseDatabaseWrapper, "commit")
+def _commit(original: Callable[..., None], connection: BaseDatabaseWrapper) -> None:
+    if transaction := vars(connection).get(_STATE):
+        with transaction.committing(_peer.hand_over):
+            original(connection)
+    else:
+        original(connection)
+    # This precedes the `on_commit` callbacks, which may read the cache.
+    _end(connection)
+
+
+@around(BaseDatabaseWrapper, "rollback")
+def _rollback(original: Callable[..., None], connection: BaseDatabaseWrapper) -> None:
+    original(connection)
+    _end(connection)
+
+
+@around(BaseDatabaseWrapper, "close", "set_autocommit")
+def _switch(
+    original: Callable[..., None], connection: BaseDatabaseWrapper, /, *args: Any, **kwargs: Any
+) -> None:
+    try:
+        original(connection, *args, **kwargs)
+        vars(connection).setdefault(_STATE, None)
+    finally:
+        if connection.connection is None or connection.autocommit:
+            _end(connection)
+
+
+@around(Atomic, "__exit__")
+def _exit(original: Callable[..., None], block: Atomic, /, *args: Any) -> None:
+    try:
+        original(block, *args)
+    finally:
+        # There is no commit or rollback in a test case, or after the connection has been closed.
+        if not _is_in_transaction(connection := get_connection(block.using)):
+            _end(connection)
+
+
+# The caller may be in a transaction now. Reading `connections` first could load partial settings.
+if settings.configured and "settings" in vars(connections):
+    for _connection in connections.all(initialized_only=True):
+        transaction_of(_connection)

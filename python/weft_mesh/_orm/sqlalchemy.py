@@ -1,0 +1,174 @@
+"""Tracks the transactions of SQLAlchemy's connections and sessions.
+
+A thread or task can have several sessions, and keep them for long. One that has only read therefore
+affects just the loads that use it: by a statement, through its identity map, or by taking one of
+its objects as an argument.
+"""
+
+import sys
+import weakref
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from sqlalchemy import Connection, Engine, RootTransaction, event
+from sqlalchemy.orm import Session, SessionTransaction, object_session
+from sqlalchemy.util import concurrency
+
+from .. import _peer
+from .._native import Peer
+from .._transactions import Snapshot, Transaction
+from . import argument_hooks
+from .sql import may_write
+from .wrapping import around
+
+# The attribute in which a connection or session has its `_State`.
+_STATE = "_weft_mesh_state"
+
+
+class _State:
+    """The transaction of a connection or session, and the sessions or connections that share it."""
+
+    def __init__(self, snapshot: Snapshot | None) -> None:
+        self.transaction = Transaction(snapshot)
+        self.partners: weakref.WeakSet[Any] = weakref.WeakSet()
+
+
+def transaction_of(owner: Connection | Session) -> Transaction:
+    """Returns the current transaction, or the next one if none has begun."""
+    return _state_of(owner).transaction
+
+
+def is_in_transaction(owner: Connection | Session) -> bool:
+    """Returns whether the owner's changes need a commit."""
+    is_autocommit = isinstance(owner, Connection) and owner._is_autocommit_isolation()
+    return owner.in_transaction() and not is_autocommit
+
+
+def wait(peer: Peer | None) -> None:
+    """Waits for a delivery. Beneath an `AsyncSession`, this lets the event loop run."""
+    if not peer:
+        return
+    greenlet = sys.modules.get("greenlet")
+    if greenlet and type(greenlet.getcurrent()).__module__.startswith("sqlalchemy."):
+        # Version 2.1 has renamed the function.
+        (getattr(concurrency, "await_", None) or concurrency.await_only)(
+            _peer.hand_over_async(peer)
+        )
+    else:
+        _peer.hand_over(peer)
+
+
+def _state_of(owner: Connection | Session) -> _State:
+    state: _State | None = vars(owner).get(_STATE)
+    if state is None:
+        # Anything that the owner has done so far precedes these hooks.
+        state = vars(owner)[_STATE] = _State(Snapshot(is_late=True))
+    return state
+
+
+def _begin(owner: Connection | Session, snapshot: Snapshot | None) -> None:
+    previous: _State | None = vars(owner).get(_STATE)
+    state = vars(owner)[_STATE] = _State(snapshot)
+    if previous:
+        state.transaction.defer(previous.transaction.pending)
+
+
+def _end(owner: Connection | Session) -> None:
+    transaction = transaction_of(owner)
+    vars(owner)[_STATE] = _State(transaction.snapshot)
+    wait(transaction.end())
+
+
+def _use_session(session: Session) -> None:
+    # Between transactions, the session's objects have normally expired.
+    if session.in_transaction() or not session.expire_on_commit:
+        state = _state_of(session)
+        # Queries return objects with the changes that have not been flushed yet.
+        state.transaction.use(writes=session.in_transaction() and not session._is_clean())
+        for connection in filter(is_in_transaction, state.partners):
+            transaction_of(connection).use()
+
+
+def _use_arguments(arguments: Iterable[object]) -> None:
+    for argument in arguments:
+        if hasattr(type(argument), "__mapper__") and (session := object_session(argument)):
+            _use_session(session)
+
+
+argument_hooks.append(_use_arguments)
+
+
+@event.listens_for(Engine, "begin")
+def _begin_connection(connection: Connection) -> None:
+    _begin(connection, Snapshot())
+
+
+@event.listens_for(Engine, "before_cursor_execute")
+def _execute(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+    state = _state_of(connection)
+    if is_in_transaction(connection):
+        state.transaction.use(writes=state.transaction.has_written or may_write(statement))
+    for session in state.partners:
+        _use_session(session)
+
+
+# The events of connections precede the commit, so they cannot invalidate after it.
+@around(RootTransaction, "commit")
+def _commit(original: Callable[..., None], root: RootTransaction) -> None:
+    if not root.is_active:
+        return original(root)
+    state = _state_of(root.connection)
+    for session in map(_state_of, state.partners):
+        state.transaction.defer(session.transaction.pending)
+        # A session that has several databases needs its changes after each commit.
+        if len(session.partners) == 1:
+            session.transaction.pending.clear()
+    try:
+        with state.transaction.committing(wait):
+            original(root)
+    finally:
+        if not root.is_active:
+            _end(root.connection)
+
+
+@around(RootTransaction, "rollback", "close")
+def _rollback(original: Callable[..., None], root: RootTransaction) -> None:
+    was_active = root.is_active
+    try:
+        original(root)
+    finally:
+        if was_active:
+            _end(root.connection)
+
+
+@event.listens_for(Session, "after_transaction_create")
+def _begin_session(session: Session, transaction: SessionTransaction) -> None:
+    if transaction.parent is None:
+        has_old_rows = not session.expire_on_commit and len(session.identity_map) > 0
+        _begin(session, transaction_of(session).snapshot if has_old_rows else Snapshot())
+
+
+@event.listens_for(Session, "after_begin")
+def _link(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
+    _state_of(session).partners.add(connection)
+    _state_of(connection).partners.add(session)
+
+
+@event.listens_for(Session, "after_transaction_end")
+def _end_session(session: Session, transaction: SessionTransaction) -> None:
+    if transaction.parent is None:
+        state = _state_of(session)
+        for connection in state.partners:
+            _state_of(connection).partners.discard(session)
+            # The session has joined a transaction that the application commits later.
+            if is_in_transaction(connection):
+                transaction_of(connection).defer(state.transaction.pending)
+        _end(session)
+
+
+# `Session.get` and many-to-one relationships can return an object without any event.
+@around(Session, "_identity_lookup")
+def _look_up(original: Callable[..., Any], session: Session, /, *args: Any, **kwargs: Any) -> Any:
+    if (found := original(session, *args, **kwargs)) is not None:
+        _use_session(session)
+    return found

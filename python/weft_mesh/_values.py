@@ -1,0 +1,54 @@
+"""Decides whether and how a result can be stored."""
+
+import io
+import itertools
+import pickle
+import types
+from typing import Any
+
+from ._table import warn_once
+
+MISSING: Any = object()
+
+_READERS = ("__next__", "__anext__", "fetchmany")
+_COMMON = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
+
+
+def encode(key: str, value: object, *, copies: bool) -> object:
+    """Returns what to store for a value, or MISSING. Raises TypeError if it cannot be cached."""
+    is_single_use = type(value) not in _COMMON and _is_single_use(value)
+    if copies:
+        try:
+            return pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
+        except (pickle.PicklingError, AttributeError, TypeError) as error:
+            if not is_single_use:
+                message = f"cannot copy the value for the key {key[:80]!r}: {error}"
+                raise TypeError(message) from error
+    if not is_single_use:
+        return value
+    # Programs can depend on these two kinds, which callers do not use up.
+    kind = type(value).__name__
+    if isinstance(value, io.IOBase):
+        warn_once(f"a {kind} is not cached, as callers would share its position; return its data")
+        return MISSING
+    if isinstance(value, itertools.count | itertools.cycle) and not copies:
+        warn_once(f"the callers of a cached function share one position in its {kind} iterator")
+        return value
+    if isinstance(value, types.CoroutineType):
+        value.close()
+    raise TypeError(
+        f"cannot cache the {kind} for the key {key[:80]!r}, because it can be used only once; "
+        "return a list, or await it in an async loader"
+    )
+
+
+def _is_single_use(value: object) -> bool:
+    """Looks only at the type, because reading an attribute would evaluate a lazy object."""
+    classes = type(value).__mro__
+    # A mock has every method. Django's cursor has none, and forwards them.
+    modules = {it.__module__ for it in classes}
+    return modules.isdisjoint(("unittest.mock", "mock.mock")) and (
+        "django.db.backends.utils" in modules
+        or types.CoroutineType in classes
+        or any(name in vars(it) for it in classes for name in _READERS)
+    )

@@ -1,0 +1,50 @@
+"""SQLAlchemy integration: invalidation on commit, for synchronous and asynchronous sessions."""
+
+from typing import TYPE_CHECKING, Any
+
+from sqlalchemy import Connection
+from sqlalchemy.orm import Session, scoped_session
+
+from . import _transactions
+from ._cache import Cache, change_of
+from ._cached import Cached
+from ._orm.sqlalchemy import is_in_transaction, transaction_of, wait
+
+if TYPE_CHECKING:
+    # This module needs greenlet, which is optional.
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
+
+    _Async = AsyncSession | AsyncConnection | async_scoped_session[Any]
+
+__all__ = ["invalidate_on_commit"]
+
+
+def invalidate_on_commit(
+    session: "Session | Connection | scoped_session[Any] | _Async",
+    target: Cached[..., Any] | Cache,
+    /,
+    *args: Any,
+    **kwargs: Any,
+) -> None:
+    """Invalidates now, and again when the transaction of a session or connection ends.
+
+        invalidate_on_commit(session, user, id=42)           # the arguments of `user.invalidate`
+        invalidate_on_commit(session, users, 42, 43)         # keys of a Cache
+        invalidate_on_commit(session, users, tag="user:42")  # a tag of a Cache
+
+    If no transaction has begun, this applies to the next one. Do not await it for an
+    `AsyncSession`: the commit waits for the other processes, without blocking the event loop.
+
+    Raises TypeError or ValueError for an unusable key, and MeshError like `Cache.invalidate`.
+    """
+    given: Any = session() if callable(session) and hasattr(session, "registry") else session
+    owner = getattr(given, "sync_session", None) or getattr(given, "sync_connection", given)
+    if not isinstance(owner, Session | Connection):
+        raise TypeError(f"expected an SQLAlchemy session or an open connection, not {session!r}")
+    change, transaction = change_of(target, args, kwargs), transaction_of(owner)
+    transaction.defer([change])
+    if is_open := is_in_transaction(owner):
+        transaction.use(writes=True)
+    peer = _transactions.publish(change)
+    if not is_open and owner is given:
+        wait(peer)
