@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{PyDict, PyTuple};
 use weft::invalidation::AckError;
 use weft::{CacheBuilder, EntryOptions, Invalidate, Mesh};
 
 use crate::MeshError;
 use crate::handle::Handle;
+use crate::key::Call;
 use crate::process::{self, Object};
 use crate::raw::{StaticRef, callback};
 
@@ -48,7 +49,7 @@ struct Options {
 pub(crate) struct Store {
     name: String,
     options: Options,
-    /// Returns whether the caller is in a transaction that has written.
+    /// Returns whether the caller, or one of its arguments, is in a transaction that has written.
     has_written: Py<PyAny>,
     /// Turns a stored value into a copy of the original.
     decode: Option<Py<PyAny>>,
@@ -93,13 +94,18 @@ impl Store {
         Ok(())
     }
 
+    /// Looks a key up. `args` and `kwargs` are those of the cached function, if there is one.
+    #[pyo3(signature = (key, owner, default, args = None, kwargs = None))]
     fn get<'py>(
         &self,
         key: &str,
         owner: u64,
         default: Bound<'py, PyAny>,
+        args: Option<&Bound<'py, PyTuple>>,
+        kwargs: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        Ok(self.lookup(default.py(), key.as_bytes(), owner)?.unwrap_or(default))
+        let call = args.map(|args| Call { receiver: None, args, kwargs });
+        Ok(self.lookup(default.py(), key.as_bytes(), owner, call)?.unwrap_or(default))
     }
 
     /// Like `get`, but also in a transaction that has written.
@@ -174,16 +180,20 @@ impl Store {
         py: Python<'py>,
         key: &[u8],
         owner: u64,
+        call: Option<Call<'_, 'py>>,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
-        if WRITERS.load(Relaxed) > 0 && self.is_bypassed(py)? {
+        if WRITERS.load(Relaxed) > 0 && self.is_bypassed(py, call)? {
             return Ok(None);
         }
         self.read(py, key, owner)
     }
 
     #[cold]
-    fn is_bypassed(&self, py: Python<'_>) -> PyResult<bool> {
-        callback::call(self.has_written.bind(py), [])?.is_truthy()
+    fn is_bypassed<'py>(&self, py: Python<'py>, call: Option<Call<'_, 'py>>) -> PyResult<bool> {
+        let receiver = call.and_then(|it| it.receiver).into_pyobject(py)?;
+        let args = call.map(|it| it.args).into_pyobject(py)?;
+        let kwargs = call.and_then(|it| it.kwargs).into_pyobject(py)?;
+        callback::call(self.has_written.bind(py), [&receiver, &args, &kwargs])?.is_truthy()
     }
 
     #[inline(always)]

@@ -140,7 +140,9 @@ fn call<'py>(function: &Bound<'py, Function>, call: Call<'_, 'py>) -> PyResult<B
     };
     template.get().with_text(call, |key, variant| {
         let owner = owner ^ variant;
-        if !is_async && let Some(value) = store.get().lookup(function.py(), key, owner)? {
+        if !is_async
+            && let Some(value) = store.get().lookup(function.py(), key, owner, Some(call))?
+        {
             return Ok(value);
         }
         load(function, call, Some(key), owner)

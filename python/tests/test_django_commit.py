@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connection, connections, transaction
+from django.db.models import QuerySet
 from django.test import TestCase
 
 import weft_mesh as weft
@@ -234,6 +235,11 @@ def test_test_case_caches_and_runs_transactions_as_production_does(cache, name):
     result = unittest.TestSuite([Case()]).run(unittest.TestResult())
     assert (result.testsRun, result.errors, result.failures) == (1, [], [])
     assert name(1) == "old"
+
+
+def test_lazy_query_set_is_reported(cache, caplog):
+    cache.get_or_load(1, QuerySet)
+    assert "has not been evaluated" in caplog.text
 
 
 def test_cursor_is_refused(cache):

@@ -120,6 +120,15 @@ def test_change_that_is_not_flushed_is_not_stored(cache, engine):
     assert cache.get(1) is None
 
 
+def test_session_among_the_arguments_counts_in_any_context(cache, engine, name, other):
+    detached = cache.cached(key="detached")(lambda db: contextvars.Context().run(name, db, 1))
+    assert other() == "old"
+    with Session(engine) as session:
+        contextvars.Context().run(session.execute, RENAME)
+        assert contextvars.Context().run(detached, db=session) == "new"
+    assert (cache.get("detached"), cache.get(1)) == (None, "old")
+
+
 def test_loader_can_commit_a_transaction_of_its_own(cache, engine):
     def create():
         with Session(engine) as session, session.begin():

@@ -166,7 +166,7 @@ class Cached(_native.Function, Generic[P, R]):
                 return self._call_uncached(args, kwargs)
             key, owner = identity
             if not self._is_async:
-                value = self._table.store.get(key, owner, MISSING)
+                value = self._table.store.get(key, owner, MISSING, args, kwargs)
                 if value is not MISSING:
                     return value
         if self._is_async:
@@ -177,7 +177,7 @@ class Cached(_native.Function, Generic[P, R]):
     async def _load_async(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str, owner: int
     ) -> Any:
-        if (value := self._table.store.get(key, owner, MISSING)) is not MISSING:
+        if (value := self._table.store.get(key, owner, MISSING, args, kwargs)) is not MISSING:
             return value
         loader: Callable[[], Any] = functools.partial(self.__wrapped__, *args, **kwargs)
         return await self._miss(args, kwargs, key, owner).load_async(loader)

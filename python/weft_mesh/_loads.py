@@ -109,8 +109,7 @@ class Miss:
     def _prepare(self, mine: Flight) -> Any:
         """Precedes the call of the loader. Returns a value if that has become unnecessary."""
         mine.needs.clear()
-        for note in _orm.argument_hooks:
-            note(self._arguments)
+        _transactions.use_arguments(self._arguments)
         return self._reread()
 
     def _reread(self) -> Any:

@@ -40,7 +40,7 @@ class Options(NamedTuple):
 class Table:
     """A native store, and its connection to the peer."""
 
-    def __init__(self, name: str, options: Options, is_bypassed: Callable[[], bool]) -> None:
+    def __init__(self, name: str, options: Options, is_bypassed: Callable[..., bool]) -> None:
         self.name, self.options = name, options
         self.store = _native.Store(
             name, options, is_bypassed, pickle.loads if options.copy else None

@@ -24,6 +24,9 @@ _REFUSALS_MAX = 100
 # Waits until another process has the peer's invalidations.
 Wait = Callable[[Peer], None]
 
+# Each takes the arguments of a call, and calls `use` on the transactions that they belong to.
+argument_hooks: list[Callable[[Iterable[object]], None]] = []
+
 # The references are weak, so that a transaction ends with a connection that is dropped unclosed.
 _entered: ContextVar[tuple["weakref.ref[Transaction]", ...]] = ContextVar(
     "weft_mesh_transactions", default=()
@@ -195,8 +198,21 @@ def entered() -> list[Transaction]:
     return [it for reference in _entered.get() if (it := reference()) and it.is_open]
 
 
-def has_written() -> bool:
-    """Returns whether the caller must bypass the caches."""
+def use_arguments(arguments: Iterable[object]) -> None:
+    """Records that the caller uses the transactions to which its arguments belong."""
+    for hook in argument_hooks:
+        hook(arguments)
+
+
+def has_written(
+    instance: object = None,
+    args: tuple[object, ...] | None = None,
+    kwargs: dict[str, object] | None = None,
+) -> bool:
+    """Returns whether a call must bypass the caches."""
+    # Another task or thread may have written through a session among the arguments.
+    if argument_hooks and args is not None:
+        use_arguments((instance, *args, *(kwargs or {}).values()))
     for reference in _entered.get():
         if (it := reference()) and it.is_open and it.has_written:
             return True

@@ -25,6 +25,11 @@ def encode(key: str, value: object, *, copies: bool) -> object:
                 message = f"cannot copy the value for the key {key[:80]!r}: {error}"
                 raise TypeError(message) from error
     if not is_single_use:
+        if hasattr(type(value), "_fetch_all") and getattr(value, "_result_cache", ()) is None:
+            warn_once(
+                "a cached QuerySet has not been evaluated, so all callers get the rows that the "
+                "first reader's transaction sees; return `list(queryset)`"
+            )
         return value
     # Programs can depend on these two kinds, which callers do not use up.
     kind = type(value).__name__

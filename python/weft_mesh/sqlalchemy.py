@@ -8,7 +8,7 @@ from sqlalchemy.orm import Session, scoped_session
 from . import _transactions
 from ._cache import Cache, change_of
 from ._cached import Cached
-from ._orm.sqlalchemy import is_in_transaction, transaction_of, wait
+from ._orm.sqlalchemy import is_in_transaction, owner_of, transaction_of, wait
 
 if TYPE_CHECKING:
     # This module needs greenlet, which is optional.
@@ -38,8 +38,7 @@ def invalidate_on_commit(
     Raises TypeError or ValueError for an unusable key, and MeshError like `Cache.invalidate`.
     """
     given: Any = session() if callable(session) and hasattr(session, "registry") else session
-    owner = getattr(given, "sync_session", None) or getattr(given, "sync_connection", given)
-    if not isinstance(owner, Session | Connection):
+    if (owner := owner_of(given)) is None:
         raise TypeError(f"expected an SQLAlchemy session or an open connection, not {session!r}")
     change, transaction = change_of(target, args, kwargs), transaction_of(owner)
     transaction.defer([change])

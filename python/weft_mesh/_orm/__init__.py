@@ -13,9 +13,6 @@ from .._table import warn_once
 # By package: the module that shows that it is in use, and the oldest supported version.
 _untracked = {"django": ("django.db", (4, 1)), "sqlalchemy": ("sqlalchemy.engine", (2, 0))}
 
-# Each takes the arguments of a load, and records the transactions from which they were read.
-argument_hooks: list[Callable[[Iterable[object]], None]] = []
-
 
 def install() -> None:
     """Installs any missing hooks. Importing a submodule does that, once."""

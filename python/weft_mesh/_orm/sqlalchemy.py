@@ -1,8 +1,8 @@
 """Tracks the transactions of SQLAlchemy's connections and sessions.
 
 A thread or task can have several sessions, and keep them for long. One that has only read therefore
-affects just the loads that use it: by a statement, through its identity map, or by taking one of
-its objects as an argument.
+affects just the loads that use it: by a statement, through its identity map, or by taking it or
+one of its objects as an argument.
 """
 
 import sys
@@ -16,8 +16,7 @@ from sqlalchemy.util import concurrency
 
 from .. import _peer
 from .._native import Peer
-from .._transactions import Snapshot, Transaction
-from . import argument_hooks
+from .._transactions import Snapshot, Transaction, argument_hooks
 from .sql import may_write
 from .wrapping import around
 
@@ -31,6 +30,15 @@ class _State:
     def __init__(self, snapshot: Snapshot | None) -> None:
         self.transaction = Transaction(snapshot)
         self.partners: weakref.WeakSet[Any] = weakref.WeakSet()
+
+
+def owner_of(value: Any) -> Connection | Session | None:
+    """Returns the synchronous connection or session that a value is or wraps, if any."""
+    # Looks only at the type, because reading an attribute would evaluate a lazy object.
+    proxies = sys.modules.get("sqlalchemy.ext.asyncio.base")
+    if issubclass(type(value), getattr(proxies, "ReversibleProxy", ())):
+        value = getattr(value, "sync_session", None) or getattr(value, "sync_connection", None)
+    return value if issubclass(type(value), (Connection, Session)) else None
 
 
 def transaction_of(owner: Connection | Session) -> Transaction:
@@ -69,8 +77,9 @@ def _state_of(owner: Connection | Session) -> _State:
 def _begin(owner: Connection | Session, snapshot: Snapshot | None) -> None:
     previous: _State | None = vars(owner).get(_STATE)
     state = vars(owner)[_STATE] = _State(snapshot)
-    if previous:
+    if previous and previous.transaction.pending:
         state.transaction.defer(previous.transaction.pending)
+        state.transaction.use(writes=isinstance(owner, Session))
 
 
 def _end(owner: Connection | Session) -> None:
@@ -79,9 +88,13 @@ def _end(owner: Connection | Session) -> None:
     wait(transaction.end())
 
 
+def _has_old_rows(session: Session) -> bool:
+    """Returns whether a session keeps data between transactions."""
+    return not session.expire_on_commit and len(session.identity_map) > 0
+
+
 def _use_session(session: Session) -> None:
-    # Between transactions, the session's objects have normally expired.
-    if session.in_transaction() or not session.expire_on_commit:
+    if session.in_transaction() or _has_old_rows(session):
         state = _state_of(session)
         # Queries return objects with the changes that have not been flushed yet.
         state.transaction.use(writes=session.in_transaction() and not session._is_clean())
@@ -91,8 +104,12 @@ def _use_session(session: Session) -> None:
 
 def _use_arguments(arguments: Iterable[object]) -> None:
     for argument in arguments:
-        if hasattr(type(argument), "__mapper__") and (session := object_session(argument)):
-            _use_session(session)
+        is_row = hasattr(type(argument), "__mapper__")
+        owner = object_session(argument) if is_row else owner_of(argument)
+        if isinstance(owner, Session):
+            _use_session(owner)
+        elif owner is not None and is_in_transaction(owner):
+            transaction_of(owner).use()
 
 
 argument_hooks.append(_use_arguments)
@@ -144,14 +161,17 @@ def _rollback(original: Callable[..., None], root: RootTransaction) -> None:
 @event.listens_for(Session, "after_transaction_create")
 def _begin_session(session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is None:
-        has_old_rows = not session.expire_on_commit and len(session.identity_map) > 0
-        _begin(session, transaction_of(session).snapshot if has_old_rows else Snapshot())
+        _begin(session, transaction_of(session).snapshot if _has_old_rows(session) else Snapshot())
 
 
 @event.listens_for(Session, "after_begin")
 def _link(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
     _state_of(session).partners.add(connection)
     _state_of(connection).partners.add(session)
+    # The session's objects can outlast a transaction that began before the session's own.
+    own, joined = transaction_of(session), transaction_of(connection)
+    if joined.number < own.number and is_in_transaction(connection):
+        own.snapshot, own.number = joined.snapshot, joined.number
 
 
 @event.listens_for(Session, "after_transaction_end")
