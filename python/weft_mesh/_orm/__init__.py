@@ -6,7 +6,6 @@ A process that only reads need not import `weft_mesh.django`, and its fills must
 import importlib
 import re
 import sys
-from collections.abc import Callable, Iterable
 
 from .._table import warn_once
 
