@@ -1,14 +1,16 @@
 //! Python's access to the one peer of its process.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use pollster::block_on;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use weft::Mesh;
 
 use crate::peer::{Peer, Plan, lock};
+use crate::pending::Pending;
+use crate::raw::callback;
 use crate::{MeshError, joining, process};
 
 /// The peer, as Python sees it.
@@ -20,11 +22,11 @@ pub(crate) struct Handle {
     state: Py<PyAny>,
 }
 
-/// Returns this process's peer, unless it has none or that has stopped.
+/// Returns this process's peer, unless it has none or that has begun to leave.
 #[pyfunction]
 pub(crate) fn running_peer(py: Python<'_>) -> PyResult<Option<Bound<'_, Handle>>> {
     process::catch_up(py)?;
-    Ok(latest(py).filter(|handle| handle.get().mesh().is_running()))
+    Ok(latest(py).filter(|handle| handle.get().peer.is_running()))
 }
 
 /// Returns the running peer, or starts one.
@@ -33,7 +35,7 @@ pub(crate) fn running_peer(py: Python<'_>) -> PyResult<Option<Bound<'_, Handle>>
 #[pyfunction]
 pub(crate) fn start_peer(py: Python<'_>, plan: Plan, state: Py<PyAny>) -> PyResult<Py<Handle>> {
     if let Some(handle) = latest(py) {
-        if handle.get().mesh().is_running() {
+        if handle.get().peer.is_running() {
             return Ok(handle.unbind());
         }
         handle.get().peer.leave();
@@ -60,9 +62,43 @@ impl Handle {
         (!self.peer.is_ready()).then(|| lock(&self.peer.problem).clone())
     }
 
-    /// Waits for the acknowledgements of one peer or all. Returns what is missing, if anything.
-    fn confirm(&self, py: Python<'_>, by_all: bool, seconds: f64) -> Option<String> {
-        py.detach(|| self.peer.confirm(by_all, Duration::from_secs_f64(seconds)).err())
+    /// Waits for the acknowledgements of one peer or all.
+    fn confirm(&self, by_all: bool, seconds: f64) -> Pending {
+        let (peer, timeout) = (Arc::clone(&self.peer), Duration::from_secs_f64(seconds));
+        Pending::new(async move { peer.confirm(by_all, timeout, &[]).await.err() })
+    }
+
+    /// Brings `status` up to date.
+    fn refresh(&self) -> Pending {
+        let mesh = self.mesh().clone();
+        Pending::new(async move {
+            mesh.refresh().await;
+            None
+        })
+    }
+
+    fn members(&self) -> Vec<String> {
+        self.peer.live_members()
+    }
+
+    /// Sets this process's entry in the registers.
+    fn describe(&self, entry: String) {
+        *lock(&self.peer.entry) = entry;
+        self.peer.publish_entry();
+    }
+
+    fn other_meshes<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        callback::allocate(py, || self.peer.other_meshes().into_pyobject(py))
+    }
+
+    /// Starts the slow part of `leave` in the background, and returns whether it has ended.
+    ///
+    /// Hits continue until then, so the process stays in the roster.
+    fn poll_leave(&self) -> bool {
+        if !self.peer.is_leaving.swap(true, SeqCst) && self.peer.spawn_leave().is_err() {
+            self.peer.leave();
+        }
+        !self.mesh().is_running()
     }
 
     /// Leaves the mesh, with the GIL. Returns `false` if other peers may have missed records.
@@ -76,7 +112,6 @@ impl Handle {
     }
 
     fn status<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        py.detach(|| block_on(self.mesh().refresh()));
         let (status, fields) = (self.mesh().status(), PyDict::new(py));
         fields.set_item("name", status.name)?;
         fields.set_item("address", status.addr.to_string())?;

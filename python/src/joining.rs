@@ -12,7 +12,7 @@ use weft::status::Status;
 
 use crate::peer::{Peer, lock};
 use crate::process::{Level, log};
-use crate::roster::Stage;
+use crate::roster::{Sibling, Stage};
 use crate::seeds::Hosts;
 
 /// The namespace of the record that a joining process has the others acknowledge.
@@ -28,6 +28,8 @@ const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
 const WARNING_DELAY: Duration = Duration::from_secs(3);
 /// How long the first process on a seed host looks for other hosts, as any first peer does.
 const SEED_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for a sibling that is not a live member, and not known to be stopped.
+const SIBLING_TIMEOUT: Duration = Duration::from_secs(5);
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval between lookups while no other host is a member.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,6 +51,8 @@ struct Joining {
     resolved_at: Option<Instant>,
     /// The seeds last passed to `Mesh::set_seeds`.
     seeds: Vec<String>,
+    /// The slots of the suspended siblings that this process joins without.
+    excused: Vec<u32>,
     has_greeted: bool,
     has_warned: bool,
 }
@@ -63,6 +67,7 @@ pub(crate) fn spawn(peer: Arc<Peer>) -> io::Result<()> {
         sweep: (0, Instant::now()),
         resolved_at: None,
         seeds: peer.plan.seeds.clone(),
+        excused: Vec::new(),
         has_greeted: false,
         has_warned: false,
         peer,
@@ -101,12 +106,16 @@ impl Joining {
         }
         let remote = self.seed_hosts.seeds(is_searching.then_some(self.sweep.0));
         // Later siblings contact this process, and a seed that has exited would delay its leave.
+        // An excused sibling may never have heard of this process, so it stays a seed.
         let local = self.peer.with_roster(|roster| {
-            let siblings = if self.peer.is_ready() {
-                Vec::new()
-            } else {
-                roster.siblings(Stage::Listening)?
-            };
+            if self.peer.is_ready() && self.excused.is_empty() {
+                return Ok(Vec::new());
+            }
+            let mut siblings = roster.siblings(Stage::Listening)?;
+            if self.peer.is_ready() {
+                self.excused.retain(|&slot| siblings.iter().any(|it| it.slot == slot));
+                siblings.retain(|it| self.excused.contains(&it.slot));
+            }
             Ok(Vec::from_iter(siblings.iter().filter_map(|sibling| roster.address(sibling.slot))))
         });
         let local = local.iter().flatten().take(LOCAL_SEEDS_MAX).map(ToString::to_string);
@@ -121,6 +130,10 @@ impl Joining {
         let mesh = &self.peer.mesh;
         block_on(mesh.refresh());
         let status = mesh.status();
+        let mut siblings = self.peer.with_roster(|roster| roster.siblings(Stage::Listening))?;
+        self.excused =
+            siblings.iter().filter(|it| self.is_suspended(it)).map(|it| it.slot).collect();
+        siblings.retain(|it| !self.excused.contains(&it.slot));
         self.check_seeds(&status)?;
         if status.members_alive > 1 && !self.has_greeted {
             mesh.invalidate(GREETING_NAMESPACE, "")
@@ -128,7 +141,6 @@ impl Joining {
                 .map_err(|error| error.to_string())?;
             self.has_greeted = true;
         }
-        let siblings = self.peer.with_roster(|roster| roster.siblings(Stage::Listening))?;
         let members = self.peer.live_members();
         let is_member = |slot| members.iter().any(|name| self.peer.slot_of(name) == Some(slot));
         if let Some(sibling) = siblings.iter().find(|it| !(self.has_greeted && is_member(it.slot)))
@@ -143,7 +155,20 @@ impl Joining {
             return Err("the members on other hosts do not know this process yet".to_owned());
         }
         self.check_other_hosts()?;
-        self.peer.confirm(true, CONFIRM_TIMEOUT)
+        block_on(self.peer.confirm(true, CONFIRM_TIMEOUT, &self.excused))
+    }
+
+    /// Returns whether to join without a sibling. When it resumes, the roster makes its `flush`
+    /// wait for this process.
+    fn is_suspended(&self, sibling: &Sibling) -> bool {
+        let is_down = || {
+            let mut known = self.peer.mesh.members();
+            known.retain(|member| self.peer.slot_of(&member.name) == Some(sibling.slot));
+            // With configured keys, an unknown sibling may be running with another key.
+            let has_same_key = !known.is_empty() || self.peer.plan.first_port.is_none();
+            has_same_key && !known.iter().any(|member| member.state.is_live())
+        };
+        sibling.is_stopped() || (self.started_at.elapsed() >= SIBLING_TIMEOUT && is_down())
     }
 
     /// Checks that this peer knows every member that a peer of another host knows.
@@ -174,9 +199,10 @@ impl Joining {
     /// Checks that the seeds have been reached, by this process or by a sibling.
     fn check_seeds(&self, status: &Status) -> Result<(), String> {
         let peer = &self.peer;
+        let caching = peer.with_roster(|roster| roster.siblings(Stage::Caching))?;
         if peer.plan.seeds.is_empty()
             || !self.remote_members().is_empty()
-            || !peer.with_roster(|roster| roster.siblings(Stage::Caching))?.is_empty()
+            || caching.iter().any(|sibling| !self.excused.contains(&sibling.slot))
         {
             return Ok(());
         }

@@ -15,8 +15,10 @@ mod joining;
 mod key;
 mod log;
 mod peer;
+mod pending;
 mod process;
 mod raw;
+mod register;
 mod roster;
 mod seeds;
 
@@ -48,6 +50,10 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(key::set_uuid_type, module)?)?;
     module.add_function(wrap_pyfunction!(handle::running_peer, module)?)?;
     module.add_function(wrap_pyfunction!(handle::start_peer, module)?)?;
+    module.add_class::<pending::Pending>()?;
+    module.add_function(wrap_pyfunction!(pending::file_age, module)?)?;
+    module.add_function(wrap_pyfunction!(pending::monotonic, module)?)?;
+    module.add_function(wrap_pyfunction!(pending::sleep, module)?)?;
     module.add_function(wrap_pyfunction!(roster::digest, module)?)?;
     module.add_function(wrap_pyfunction!(roster::roster_addresses, module)?)?;
     module.add_function(wrap_pyfunction!(seeds::check_seed, module)?)

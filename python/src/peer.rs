@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use pollster::block_on;
@@ -16,6 +17,7 @@ use weft::mesh::{BindError, HorizonPolicy};
 use weft::{Key, Mesh, StartError};
 
 use crate::process::{Level, log};
+use crate::register::Register;
 use crate::roster::{Roster, Sibling, Stage};
 use crate::{MeshError, seeds};
 
@@ -23,19 +25,22 @@ use crate::{MeshError, seeds};
 const LOG_BYTES: usize = 4 * 1024 * 1024;
 
 /// The settings of a new peer. See `Plan` in `weft_mesh/_rendezvous.py`.
+///
+/// Addresses and paths arrive as text, because converting their objects would run Python code.
 #[derive(FromPyObject)]
 pub(crate) struct Plan {
     cluster: String,
     name_prefix: String,
     keys: Vec<String>,
     pub(crate) seeds: Vec<String>,
-    ip: IpAddr,
+    ip: String,
     pub(crate) first_port: Option<u16>,
-    advertise: Option<IpAddr>,
+    advertise: Option<String>,
     is_strict: bool,
     roster: PathBuf,
     local_key_file: PathBuf,
     local_key: String,
+    registers: Vec<(PathBuf, bool, bool)>,
 }
 
 pub(crate) struct Peer {
@@ -45,7 +50,12 @@ pub(crate) struct Peer {
     roster: Mutex<Option<Roster>>,
     /// The address in its slot.
     address: SocketAddr,
+    /// Empty once the peer has left.
+    registers: Mutex<Vec<Register>>,
+    /// The text of this process's entry in them.
+    pub(crate) entry: Mutex<String>,
     is_ready: AtomicBool,
+    pub(crate) is_leaving: AtomicBool,
     /// Why the peer is not ready.
     pub(crate) problem: Mutex<String>,
 }
@@ -56,7 +66,7 @@ impl Peer {
             |error| MeshError::new_err(format!("cannot use {}: {error}", plan.roster.display()));
         let roster = Roster::enter(&plan.roster).map_err(unusable)?;
         let (mesh, port) = plan.start_mesh(&roster)?;
-        let ip = match plan.ip {
+        let ip = match plan.ip.parse()? {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
             ip => ip,
@@ -64,11 +74,19 @@ impl Peer {
         let address = SocketAddr::new(ip, port);
         roster.listen_at(address).map_err(unusable)?;
         let is_only_process = roster.siblings(Stage::Listening).map_err(unusable)?.is_empty();
+        // Registers only serve warnings, so an unusable one does not stop the peer.
+        let registers = plan
+            .registers
+            .iter()
+            .flat_map(|(path, is_own, is_public)| Register::open(path, *is_own, *is_public));
         let peer = Self {
             mesh,
             roster: Mutex::new(Some(roster)),
             address,
+            registers: Mutex::new(registers.collect()),
+            entry: Mutex::default(),
             is_ready: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
             problem: Mutex::new("this process is still joining".to_owned()),
             plan,
         };
@@ -76,6 +94,10 @@ impl Peer {
             peer.become_ready().map_err(MeshError::new_err)?;
         }
         Ok(peer)
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.mesh.is_running() && !self.is_leaving.load(SeqCst)
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -86,7 +108,32 @@ impl Peer {
     pub(crate) fn become_ready(&self) -> Result<(), String> {
         self.with_roster(|roster| roster.reach(Stage::Caching))?;
         self.is_ready.store(true, SeqCst);
+        self.publish_entry();
         Ok(())
+    }
+
+    /// Lists this process once it has joined. Until then, a seed may connect it to the others.
+    pub(crate) fn publish_entry(&self) {
+        let entry = lock(&self.entry);
+        for register in lock(&self.registers).iter().filter(|_| self.is_ready()) {
+            if let Err(error) = register.publish(&entry) {
+                log(Level::Info, format!("cannot list this process for other meshes: {error}"));
+            }
+        }
+    }
+
+    /// Returns the mesh and ID of each process of this application that is in another mesh.
+    pub(crate) fn other_meshes(&self) -> Vec<(String, i32)> {
+        let entry = lock(&self.entry);
+        let relatives: Vec<_> =
+            lock(&self.registers).iter().flat_map(|it| it.relatives(&entry)).collect();
+        if relatives.is_empty() || !(self.is_ready() || self.plan.seeds.is_empty()) {
+            return Vec::new();
+        }
+        let members = self.mesh.members();
+        let is_member = |prefix: &str| members.iter().any(|it| it.name.starts_with(prefix));
+        let apart = relatives.into_iter().filter(|it| !is_member(&it.name_prefix));
+        apart.map(|it| (it.description, it.pid)).collect()
     }
 
     pub(crate) fn with_roster<R>(
@@ -138,11 +185,17 @@ impl Peer {
     ///
     /// For this host, the roster overrides the failure detector: a process that has exited is not
     /// awaited, and one that may have values is, even if it is unknown or was declared down.
-    pub(crate) fn confirm(&self, by_all: bool, timeout: Duration) -> Result<(), String> {
+    /// Only the processes in the slots `excused` are exempt.
+    pub(crate) async fn confirm(
+        &self,
+        by_all: bool,
+        timeout: Duration,
+        excused: &[u32],
+    ) -> Result<(), String> {
         // A process that starts to cache after this point loads only current values.
         let before = self.with_roster(|roster| roster.siblings(Stage::Caching))?;
         let wait = if by_all { self.mesh.acked_by_all() } else { self.mesh.acked(1) };
-        let (acks, missing) = match block_on(wait.timeout(timeout).into_future()) {
+        let (acks, missing) = match wait.timeout(timeout).await {
             Ok(_) if !by_all => return Ok(()),
             Ok(acks) => (acks.by, Vec::new()),
             Err(AckError::TooFewPeers { .. }) => (Vec::new(), Vec::new()),
@@ -152,6 +205,7 @@ impl Peer {
         let after = self.with_roster(|roster| roster.siblings(Stage::Caching))?;
         let is_awaited = |sibling: &&Sibling| {
             after.iter().any(|it| (it.slot, it.pid) == (sibling.slot, sibling.pid))
+                && !excused.contains(&sibling.slot)
                 && !acks.iter().any(|ack| self.slot_of(&ack.peer) == Some(sibling.slot))
         };
         let local = before.iter().filter(is_awaited).map(|it| format!("process {}", it.pid));
@@ -169,11 +223,23 @@ impl Peer {
     pub(crate) fn leave(&self) -> bool {
         // The lock makes a second caller wait until the slot is free.
         let mut roster = lock(&self.roster);
-        let Some(slot) = roster.as_ref() else { return true };
-        slot.withdraw();
-        let report = block_on(self.mesh.leave());
+        if let Some(slot) = roster.as_ref() {
+            slot.withdraw();
+        }
+        lock(&self.registers).clear();
+        let is_delivered = match self.spawn_leave() {
+            Ok(thread) => thread.join().unwrap_or(false),
+            Err(_) => !block_on(self.mesh.leave()).undelivered,
+        };
         *roster = None;
-        !report.undelivered
+        is_delivered
+    }
+
+    /// Runs `Mesh::leave` in a new thread. With the feature `strong` it needs a thread-local of
+    /// Tokio, and uWSGI runs Python's exit hooks after the caller's have been destroyed.
+    pub(crate) fn spawn_leave(&self) -> std::io::Result<JoinHandle<bool>> {
+        let (mesh, builder) = (self.mesh.clone(), thread::Builder::new());
+        builder.name("weft-leave".to_owned()).spawn(move || !block_on(mesh.leave()).undelivered)
     }
 }
 
@@ -191,15 +257,15 @@ impl Plan {
             let key = key.parse::<Key>();
             builder = builder.key(key.map_err(|error| PyValueError::new_err(error.to_string()))?);
         }
-        if let Some(ip) = self.advertise {
-            builder = builder.advertise(SocketAddr::new(ip, 0));
+        if let Some(ip) = &self.advertise {
+            builder = builder.advertise(SocketAddr::new(ip.parse()?, 0));
         }
         let ports =
             self.first_port.map_or(0..=0, |first| first..=first.saturating_add(seeds::PORTS - 1));
         let last = roster.address(roster.slot).map(|address| address.port());
         let last = last.filter(|port| self.first_port.is_none() || ports.contains(port));
         for port in last.into_iter().chain(ports.clone()) {
-            match block_on(builder.clone().bind(SocketAddr::new(self.ip, port)).start()) {
+            match block_on(builder.clone().bind(SocketAddr::new(self.ip.parse()?, port)).start()) {
                 Ok(mesh) => {
                     block_on(mesh.refresh());
                     let port = mesh.status().addr.port();

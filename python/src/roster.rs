@@ -44,6 +44,14 @@ pub(crate) struct Roster {
     pub(crate) slot: u32,
 }
 
+impl Sibling {
+    /// Returns whether a signal such as that of Ctrl-Z has stopped it. Only Linux reports this.
+    pub(crate) fn is_stopped(&self) -> bool {
+        let stat = std::fs::read(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
+        stat.rsplit(|&byte| byte == b')').next().is_some_and(|rest| rest.starts_with(b" T"))
+    }
+}
+
 impl Roster {
     pub(crate) fn enter(path: &Path) -> io::Result<Self> {
         let mut options = OpenOptions::new();

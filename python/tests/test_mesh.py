@@ -1,6 +1,7 @@
 """Several processes: discovery, isolation, faults and the `weft` command."""
 
 import contextlib
+import fcntl
 import json
 import os
 import shutil
@@ -130,7 +131,7 @@ def test_directory_that_others_control_is_not_used(start, tmp_path, fault):
 def test_processes_meet_again_after_their_directory_is_damaged(start, damaged):
     old = start()
     assert old("is_caching()")
-    [directory] = Path(os.environ["WEFT_RUNTIME_DIR"]).glob("*/*")
+    [directory] = Path(os.environ["WEFT_RUNTIME_DIR"]).glob("*/" + "?" * 16)
     (directory / damaged).write_text("") if damaged else shutil.rmtree(directory)
     new = start()
     eventually(lambda: members(old), 2)
@@ -141,7 +142,7 @@ def test_processes_meet_again_after_their_directory_is_damaged(start, damaged):
 
 def test_invalidation_reaches_processes_that_met_in_a_new_directory(start):
     old, new = start(), start(ready=False)
-    [directory] = Path(os.environ["WEFT_RUNTIME_DIR"]).glob("*/*")
+    [directory] = Path(os.environ["WEFT_RUNTIME_DIR"]).glob("*/" + "?" * 16)
     assert old("is_caching()")
     shutil.rmtree(directory)
     assert new("weft.ready(60) and is_caching()")
@@ -151,7 +152,7 @@ def test_invalidation_reaches_processes_that_met_in_a_new_directory(start):
 
 def test_flush_outlasts_the_processes_of_a_removed_directory(start):
     process = start()
-    [directory] = Path(os.environ["WEFT_RUNTIME_DIR"]).glob("*/*")
+    [directory] = Path(os.environ["WEFT_RUNTIME_DIR"]).glob("*/" + "?" * 16)
     process("weft.flush(0.1)")
     assert time.time() > directory.stat().st_mtime + 1
 
@@ -179,6 +180,41 @@ def test_stopped_process_fails_flush_even_when_declared_down(start):
     stopped.process.send_signal(signal.SIGCONT)
     writer("weft.flush(60)")
     assert stopped("users.get(1)") is None
+
+
+@pytest.mark.parametrize("has_witness", [False, True])
+def test_stopped_process_does_not_keep_later_ones_from_caching(start, has_witness):
+    stopped = start()
+    if has_witness:
+        start()
+    stopped("user(None, 2)")
+    stopped.process.send_signal(signal.SIGSTOP)
+    later = start()
+    assert later("is_caching()")
+    later("user.invalidate(2)")
+    with pytest.raises(RemoteError, match=f"MeshError: .* process {stopped.process.pid}"):
+        later("weft.flush(0.1)")
+    stopped.process.send_signal(signal.SIGCONT)
+    stopped("user.invalidate('probe') or weft.flush(60)")
+    assert later("users.get('probe')") is None
+    later("weft.flush(60)")
+    assert stopped("users.get(2)") is None
+
+
+def test_silent_process_is_excused_without_a_stop_signal(start):
+    # This process holds the slot and never responds, like one in a debugger or a frozen cgroup.
+    start().exit()
+    [path] = Path(os.environ["WEFT_RUNTIME_DIR"]).glob("*/*/roster-v1")
+    with path.open("r+b", buffering=0) as roster:
+        roster.write(f"127.0.0.1:{reserve_ports()}".ljust(63).encode())
+        fcntl.lockf(roster, fcntl.LOCK_EX, 3)
+        assert start()("is_caching()")
+
+
+def test_stopped_process_does_not_stand_in_for_a_seed(start, hosts):
+    start(**hosts[1]).process.send_signal(signal.SIGSTOP)
+    later = start(ready=False, **hosts[1], WEFT_SEED=hosts[0]["WEFT_BIND"])
+    eventually(lambda: "no seed has responded" in later("weft.status().problem"))
 
 
 def test_max_staleness_stops_hits_while_a_peer_is_silent(start):

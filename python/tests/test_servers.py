@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from apps.checker import History, StaleReadError, is_hit
-from apps.servers import APPS, WORKERS, celery_prefork, gunicorn, pool, uvicorn
+from apps.servers import APPS, WORKERS, celery_prefork, gunicorn, pool, uvicorn, uwsgi
 from support import TIMEOUT_S, eventually, worker
 
 # Each of these keys is written once, so that no later invalidation can conceal a lost one.
@@ -40,6 +40,8 @@ RECYCLING = {
     "gunicorn-gevent-warm-master": partial(
         gunicorn, flags=f"{GEVENT} --preload --max-requests=50", module="warm_service"
     ),
+    "uwsgi-warm-master": partial(uwsgi, flags="--max-requests=50", module="warm_service"),
+    "uwsgi-threads": partial(uwsgi, flags="--threads=2 --max-requests=50"),
     # If a worker exits during a health check, uvicorn replaces it only after the check's timeout.
     "uvicorn": partial(uvicorn, flags="--limit-max-requests=70", health_timeout_s=5),
     "celery": partial(celery_prefork, flags="--max-tasks-per-child=70"),
@@ -48,7 +50,9 @@ RECYCLING = {
 RELOADING = {
     "gunicorn-gthread": partial(gunicorn, flags=GTHREAD),
     "gunicorn-warm-master": partial(gunicorn, flags="--preload", module="warm_service"),
+    "gunicorn-gevent": partial(gunicorn, flags=GEVENT),
     "uvicorn": uvicorn,
+    "uwsgi-warm-master": partial(uwsgi, module="warm_service"),
 }
 # Each worker's first use of the cache is an invalidation, after which it exits.
 SINGLE_USE = {
@@ -67,7 +71,7 @@ class Observer:
     def __init__(self, process, companion):
         self._process, self._companion, self._is_async = process, companion, False
 
-    def write_through(self, server):
+    def write_through(self, server, operation="write"):
         """Has the server change each cached key without `flush`. Returns the writers' IDs."""
         self._is_async = server.is_async
         # A mesh's first process may empty its cache when it meets a second, concealing a loss.
@@ -76,7 +80,7 @@ class Observer:
         self._companion.exit()
         assert all(is_hit(read) and read["version"] == 0 for read in self._read(KEYS))
         # The service invalidates odd versions by key, and even ones by tag.
-        writes = [("write", key, version) for version, key in enumerate(KEYS, start=1)]
+        writes = [(operation, key, version) for version, key in enumerate(KEYS, start=1)]
         return {reply["pid"] for reply in server.perform(writes)}
 
     def stale_keys(self):
@@ -146,6 +150,13 @@ def test_workers_are_coherent_during_reload(start, observer, tmp_path):
 def test_exit_after_first_invalidation_loses_none(start, observer, tmp_path):
     with start(tmp_path) as server:
         assert len(observer.write_through(server)) == len(KEYS)
+    observer.check()
+
+
+def test_uwsgi_exit_hooks_can_invalidate(observer, tmp_path):
+    # uWSGI runs Python's hooks after the C library has destroyed the thread's local variables.
+    with uwsgi(tmp_path) as server:
+        observer.write_through(server, "write_at_exit")
     observer.check()
 
 

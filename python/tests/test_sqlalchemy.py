@@ -186,7 +186,7 @@ def test_async_commit_waits_for_a_peer_without_blocking_the_loop(
     engine, name, other, tmp_path, caplog, monkeypatch
 ):
     # Only the loop resumes the peer, so a wait that blocked it would not end.
-    monkeypatch.setattr("weft_mesh._peer._HANDOVER_WAIT_S", 3_600)
+    monkeypatch.setattr("weft_mesh._delivery._HANDOVER_WAIT_S", 3_600)
 
     async def main(peer):
         async_engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/db")

@@ -19,11 +19,11 @@ def main() -> None:
     )
     project = _project.enclosing(parser.parse_args().project.resolve())
     try:
-        settings = _settings.read({})
+        settings = _settings.effective({})
         if settings.is_networked:
             sys.exit("this mesh has settings; give the agent the same seed, key and cluster name")
         directory = _rendezvous.directory_of(settings, project)
-        seeds = _native.roster_addresses(directory / _rendezvous.ROSTER)
+        seeds = _native.roster_addresses(str(directory / _rendezvous.ROSTER))
     except FileNotFoundError:
         sys.exit(
             f"no process of {settings.cluster or project} has used a cache as this user; start "

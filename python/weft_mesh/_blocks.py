@@ -1,8 +1,6 @@
 """The `with` blocks that describe the transactions of any database driver."""
 
-import time
-
-from . import _peer, _transactions
+from . import _native, _peer, _transactions
 from ._native import Peer
 from ._table import Change, tables, warn_once
 from ._transactions import Snapshot, Transaction
@@ -75,7 +73,7 @@ def snapshot() -> Block:
 
 def _warn_if_late(change: Change) -> None:
     delay = change.table.options.repeat_after
-    if delay and time.monotonic() - change.published_at > delay.total_seconds():
+    if delay and _native.monotonic() - change.published_at > delay.total_seconds():
         warn_once(
             f"a `changing` block took longer than the `repeat_after` of the cache "
             f"{change.table.name!r}, so a crash after its commit could have left an old value; "

@@ -2,7 +2,6 @@
 
 import contextlib
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any
@@ -31,7 +30,7 @@ class Flight:
         self.began_in_snapshot = self.reads.snapshot is not None
         self.thread = threading.get_ident()
         self.enclosing = _enclosing.get()
-        self.overdue_at = time.monotonic() + WAIT_MAX_S
+        self.overdue_at = _native.monotonic() + WAIT_MAX_S
         self.is_done = False
         # Whether the outcome is only for this flight's own caller.
         self.is_private = False
@@ -117,14 +116,14 @@ class Flight:
             timer.cancel()
 
     def _pass_on(self, heir: "Flight") -> None:
-        heir.overdue_at = time.monotonic() + WAIT_MAX_S
+        heir.overdue_at = _native.monotonic() + WAIT_MAX_S
         self.heir = self.flights[self.slot] = heir
         # Its thread may have stopped waiting just now.
         if heir.is_done:
             heir.withdraw()
 
     def _time_left(self) -> float:
-        return max(0.0, self.overdue_at - time.monotonic())
+        return max(0.0, self.overdue_at - _native.monotonic())
 
     @contextlib.contextmanager
     def _waking(self, waiter: "Flight", waker: Callable[[], object]) -> Iterator[None]:

@@ -9,12 +9,11 @@ The result or error of a load in an older transaction reaches others only throug
 """
 
 import pickle
-import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import timedelta
 from typing import Any
 
-from . import _orm, _transactions
+from . import _native, _orm, _transactions
 from ._flights import Flight
 from ._keys import check_key
 from ._peer import logger
@@ -153,7 +152,7 @@ class Miss:
             return MISSING
         if (value := table.store.get_fallback(self._key, self._owner, MISSING)) is not MISSING:
             _transactions.note_stale_read()
-            if (now := time.monotonic()) >= table.next_warning_at:
+            if (now := _native.monotonic()) >= table.next_warning_at:
                 table.next_warning_at = now + _FALLBACK_WARNING_INTERVAL_S
                 message = "a load failed, so the cache %r serves an expired value"
                 logger.warning(message, table.name, exc_info=error)

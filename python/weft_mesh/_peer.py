@@ -7,34 +7,24 @@ import atexit
 import logging
 import os
 import sys
-import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from . import _native, _project, _rendezvous, _settings
-from ._async import to_thread
-from ._native import MeshError, Peer
+from . import _delivery, _native, _project, _rendezvous, _settings, _splits, _waits
+from ._delivery import PeerState as PeerState
+from ._native import MeshError, Peer, monotonic
 from ._settings import Duration
-
-if TYPE_CHECKING:
-    from ._flights import Flights
+from ._waits import Wait
 
 logger = logging.getLogger("weft_mesh")
 
-# How long an invalidation waits for a new peer to join, counted from its start.
-_JOIN_WAIT_S = 3.0
-# How long an invalidation then waits until one other process has it.
-_HANDOVER_WAIT_S = 1.0
 # Long enough for a host that has crashed to be declared down.
 _TIMEOUT_DEFAULT_S = 15.0
-# Waits run in slices, between which signals are handled and members that are gone are excused.
-_SLICE_MIN_S = 0.005
-_SLICE_MAX_S = 0.25
-_JOIN_POLL_S = 0.002
-# The interval between attempts to start a peer, and between warnings about invalidations.
+# The interval between attempts to start a peer.
 _RETRY_INTERVAL_S = 5.0
+_TURNED_OFF = "caching is turned off by WEFT_CACHING or `configure`"
 
 
 @dataclass(frozen=True)
@@ -43,7 +33,7 @@ class Status:
 
     #: Why the process is not caching, or None if it is.
     problem: str | None
-    #: Its name in `weft top`, and its UDP address. Both are empty if it could not start.
+    #: Its name in `weft top`, and its UDP address. Both are empty if it has not started.
     name: str = ""
     address: str = ""
     #: The names of the live peers, including this one.
@@ -54,24 +44,18 @@ class Status:
 
 
 @dataclass
-class PeerState:
-    """The state of one peer. A forked child starts with a new one."""
-
-    # The monotonic time until which `flush` waits. See `Plan.settled_at`.
-    settled_at: float
-    started_at: float = field(default_factory=time.monotonic)
-    # The loads in flight of each cache that has a table in this peer.
-    flights: dict[_native.Store, "Flights"] = field(default_factory=dict)
-    has_unconfirmed: bool = False
-    warned_at: float | None = None
-
-
-@dataclass
 class _Application:
     """The state that a forked child inherits. Process IDs mark the parts that are the parent's."""
 
     arguments: dict[str, object] = field(default_factory=dict)
+    # The first project selects the mesh.
     projects: list[Path] = field(default_factory=list)
+    aliases: dict[Path, list[Path]] = field(default_factory=dict)
+    # Whether a library joined before any cache existed. The first cache then replaces the project.
+    is_project_guessed: bool = False
+    is_caching: bool = True
+    # The process that is in `close`, and its peer.
+    closing: tuple[int, Peer] | None = None
     # The process, time and cause of the last failure to start.
     failure: tuple[int, float, str] = (0, 0.0, "")
     hooked_pid: int = 0
@@ -90,10 +74,15 @@ def configure(
     advertise: str | None = None,
     horizon: str | None = None,
     runtime_dir: str | os.PathLike[str] | None = None,
+    caching: bool | None = None,
 ) -> None:
     """Sets the mesh's settings, which override variables such as `WEFT_SEED`.
 
     Call it before the first use of a cache. Each call replaces the previous one.
+
+    `caching=False` empties this process's caches and makes every function run, but invalidations
+    still reach other processes. A call with only `caching` keeps the other settings, and is allowed
+    at any time.
 
     Raises TypeError or ValueError for an unusable setting, and RuntimeError if this process is
     already in a mesh with other settings.
@@ -108,8 +97,10 @@ def configure(
         "runtime_dir": runtime_dir,
     }
     arguments: dict[str, object] = {name: it for name, it in given.items() if it is not None}
+    if caching is not None:
+        arguments = (arguments or _app.arguments) | {"caching": caching}
     settings = _settings.read(arguments)
-    if _native.running_peer() and settings != _settings.read(_app.arguments):
+    if _native.running_peer() and _settings.effective(arguments) != _current_settings():
         raise RuntimeError(
             "this process has already joined a mesh with other settings; call `configure` before "
             "the first use of a cache, or call `close` first"
@@ -118,21 +109,21 @@ def configure(
     for name in arguments.keys() & {"key_file", "runtime_dir"}:
         arguments[name] = getattr(settings, name)
     _app.arguments, _app.failure = arguments, (0, 0.0, "")
+    _apply_switch()
 
 
 def ready(timeout: Duration = _TIMEOUT_DEFAULT_S) -> bool:
     """Joins the mesh, and waits until this process caches. Returns False if it does not in time.
 
-    Calling this is optional: until then, decorated functions run without caching.
+    Calling this is optional: until then, decorated functions run without caching. While caching is
+    turned off, there is nothing to wait for, and it returns True.
     """
-    deadline = _deadline(timeout)
-    peer = start()
-    return isinstance(peer, Peer) and _wait_until_joined(peer, deadline)
+    return _waits.run(_ready(timeout))
 
 
 async def ready_async(timeout: Duration = _TIMEOUT_DEFAULT_S) -> bool:
     """Like `ready`, without blocking the event loop."""
-    return await to_thread(ready, timeout)
+    return await _waits.run_async(_ready(timeout))
 
 
 def flush(timeout: Duration = _TIMEOUT_DEFAULT_S) -> None:
@@ -141,28 +132,25 @@ def flush(timeout: Duration = _TIMEOUT_DEFAULT_S) -> None:
     Raises MeshError, which names the missing processes, if they do not in time. The invalidations
     still reach them when they respond. A new runtime directory adds up to 1.5 s to the timeout.
     """
-    deadline = _deadline(timeout)
-    if peer := _native.running_peer():
-        if (delay := peer.state.settled_at - time.monotonic()) > 0:
-            time.sleep(delay)
-            deadline += delay
-        _wait_until_joined(peer, deadline)
-        if problem := peer.problem or _confirm(peer, deadline, by_all=True):
-            raise MeshError(f"invalidations are not confirmed: {problem}")
-        peer.state.has_unconfirmed = False
-    elif _app.failure[0] == os.getpid():
-        raise MeshError(f"this process is not in the mesh: {_app.failure[2]}")
+    _waits.run(_flush(timeout))
 
 
 async def flush_async(timeout: Duration = _TIMEOUT_DEFAULT_S) -> None:
     """Like `flush`, without blocking the event loop."""
-    await to_thread(flush, timeout)
+    await _waits.run_async(_flush(timeout))
 
 
 def status() -> Status:
     """Joins the mesh if necessary, and returns the state of this process's peer."""
-    peer = start()
-    return Status(peer.problem, **peer.status()) if isinstance(peer, Peer) else Status(peer)
+    is_caching = _apply_switch()
+    peer = start() if is_caching else _native.running_peer() or _TURNED_OFF
+    if not isinstance(peer, Peer):
+        return Status(peer)
+    _waits.run(_waits.finish(peer.refresh()))
+    fields = peer.status()
+    fields["warnings"] += [warning for _, warning in peer.state.detector.warnings(peer)]
+    fields["warnings"] += _several_projects(peer)
+    return Status(peer.problem if is_caching else _TURNED_OFF, **fields)
 
 
 def close() -> None:
@@ -170,7 +158,15 @@ def close() -> None:
 
     This happens by itself at exit. Call it in a process that must fork without threads.
     """
-    if (peer := _native.running_peer()) and not peer.leave() and peer.state.has_unconfirmed:
+    if not (peer := _native.running_peer()):
+        _waits.run(_closed())
+        return
+    pid, peer.state.is_closed = os.getpid(), True
+    # At exit, keeping the GIL stops other threads from starting more work.
+    if not is_exiting():
+        _app.closing = (pid, peer)
+        _waits.run(_closed())
+    if pid == os.getpid() and not peer.leave() and peer.state.has_unconfirmed:
         logger.error(
             "exiting with invalidations that no other process has confirmed; other caches may "
             "keep old values until they expire"
@@ -179,11 +175,24 @@ def close() -> None:
 
 def add_project(project: Path) -> None:
     """Records where a cache was created, and reports bad variables before the first request."""
-    settings = _settings.read(_app.arguments)
-    if project not in _app.projects:
-        _app.projects.append(project)
-        if _native.running_peer():
-            _warn_of_several_projects(settings)
+    settings = _current_settings()
+    is_guessed, _app.is_project_guessed = _app.is_project_guessed, False
+    is_new = project not in _app.projects
+    if not (is_new or is_guessed):
+        return
+    _app.aliases[project] = _project.aliases(project)
+    _app.projects = [project] if is_guessed else list(dict.fromkeys([*_app.projects, project]))
+    if peer := _native.running_peer():
+        if is_guessed and is_new and not (settings.cluster or settings.is_networked):
+            close()
+            start()
+        else:
+            _announce(peer)
+
+
+def may_cache() -> bool:
+    """Returns False while caching is turned off, or the process is exiting."""
+    return _apply_switch() and not is_exiting()
 
 
 def is_exiting() -> bool:
@@ -195,80 +204,114 @@ def start() -> Peer | str:
     """Returns this process's peer, or why it cannot start. Raises an error for bad settings."""
     if peer := _native.running_peer():
         return peer
+    _apply_switch()
+    _waits.run(_closed())
     pid, failed_at, cause = _app.failure
-    if pid == os.getpid() and time.monotonic() < failed_at + _RETRY_INTERVAL_S:
+    if pid == os.getpid() and monotonic() < failed_at + _RETRY_INTERVAL_S:
         return cause
-    settings = _settings.read(_app.arguments)
+    settings = _current_settings()
     if not _app.projects:
-        _app.projects.append(_project.of_caller())
+        add_project(_project.of_caller())
+        _app.is_project_guessed = not _project.is_caller_application()
+    project = _app.projects[0]
     try:
-        plan = _rendezvous.plan(settings, _app.projects[0])
-        peer = _native.start_peer(plan, PeerState(plan.settled_at))
+        plan = _rendezvous.plan(settings, project)
+        state = PeerState(plan.settled_at, _splits.Detector(settings, plan, project))
+        peer = _native.start_peer(plan, state)
     except MeshError as error:
-        _app.failure = (os.getpid(), time.monotonic(), str(error))
+        _app.failure = (os.getpid(), monotonic(), str(error))
         if (pid, cause) != (os.getpid(), str(error)):
             logger.error("cannot join the mesh, so nothing is cached: %s", error)
         return str(error)
     _app.failure = (0, 0.0, "")
     _register_exit_hooks()
-    _warn_of_several_projects(settings)
+    _announce(peer)
     if not settings.is_networked:
         logger.info(
             "the caches of %s are coherent on this host only; set WEFT_SEED and WEFT_KEY_FILE if "
             "it runs on several hosts or containers",
-            settings.cluster or _app.projects[0],
+            settings.cluster or project,
         )
     return peer
 
 
 def hand_over(peer: Peer) -> None:
     """Waits until another process has this one's invalidations, so that no exit can lose them."""
-    state: PeerState = peer.state
-    has_joined = _wait_until_joined(peer, state.started_at + _JOIN_WAIT_S)
-    problem = _confirm(peer, time.monotonic() + _HANDOVER_WAIT_S, by_all=False)
-    problem = problem or (None if has_joined else peer.problem)
-    state.has_unconfirmed = problem is not None
-    now = time.monotonic()
-    if problem and (state.warned_at is None or now >= state.warned_at + _RETRY_INTERVAL_S):
-        state.warned_at = now
-        logger.warning("an invalidation is queued, but not confirmed: %s", problem)
-    if is_exiting():
-        close()
+    _waits.run(_hand_over(peer))
 
 
 async def hand_over_async(peer: Peer) -> None:
     """Like `hand_over`, without blocking the event loop."""
-    await to_thread(hand_over, peer)
+    await _waits.run_async(_hand_over(peer))
+
+
+def _hand_over(peer: Peer) -> Wait[None]:
+    yield from _delivery.hand_over(peer)
+    yield from _closed()
+    if is_exiting():
+        close()
+
+
+def _ready(timeout: Duration) -> Wait[bool]:
+    deadline = _deadline(timeout)
+    if not _apply_switch():
+        return True
+    peer = start()
+    return isinstance(peer, Peer) and (yield from _delivery.join(peer, deadline))
+
+
+def _flush(timeout: Duration) -> Wait[None]:
+    deadline = _deadline(timeout)
+    yield from _closed()
+    if peer := _native.running_peer():
+        yield from _delivery.flush(peer, deadline)
+    elif _app.failure[0] == os.getpid():
+        raise MeshError(f"this process is not in the mesh: {_app.failure[2]}")
 
 
 def _deadline(timeout: Duration) -> float:
-    return time.monotonic() + _settings.duration("timeout", timeout).total_seconds()
+    return monotonic() + _settings.duration("timeout", timeout).total_seconds()
 
 
-def _wait_until_joined(peer: Peer, deadline: float) -> bool:
-    while peer.problem and time.monotonic() < deadline and _native.running_peer() is peer:
-        time.sleep(_JOIN_POLL_S)
-    return not peer.problem
+def _current_settings() -> _settings.Settings:
+    return _settings.effective(_app.arguments)
 
 
-def _confirm(peer: Peer, deadline: float, *, by_all: bool) -> str | None:
-    """Returns what is still missing at the deadline, if anything."""
-    interval = _SLICE_MIN_S
-    while True:
-        next_attempt = time.monotonic() + interval
-        problem = peer.confirm(by_all, interval)
-        if not problem or time.monotonic() >= deadline or _native.running_peer() is not peer:
-            return problem
-        time.sleep(max(0, next_attempt - time.monotonic()))
-        interval = min(2 * interval, _SLICE_MAX_S)
+def _apply_switch() -> bool:
+    """Returns whether caching is on. Leaving empties the caches, so a hit need not check it."""
+    is_caching = _settings.is_caching(_app.arguments)
+    was_caching, _app.is_caching = _app.is_caching, is_caching
+    if was_caching and not is_caching:
+        close()
+    return is_caching
 
 
-def _warn_of_several_projects(settings: _settings.Settings) -> None:
+def _closed() -> Wait[None]:
+    """Waits until a peer that is being closed has stopped."""
+    if closing := _app.closing:
+        pid, peer = closing
+        yield from _waits.until(lambda: pid != os.getpid() or peer.poll_leave())
+        if _app.closing is closing:
+            _app.closing = None
+
+
+def _announce(peer: Peer) -> None:
+    """Tells the host's other meshes which projects this process has."""
+    projects = [] if _app.is_project_guessed else _app.projects
+    # Unrelated applications can use the cache of one installed library.
+    own = [it for at, it in enumerate(projects) if at == 0 or not _project.is_installed(it)]
+    peer.describe(peer.state.detector.entry(path for it in own for path in (it, *_app.aliases[it])))
+    for warning in _several_projects(peer):
+        logger.warning("%s", warning)
+
+
+def _several_projects(peer: Peer) -> Iterator[str]:
+    settings = peer.state.detector.settings
     if len(_app.projects) > 1 and not (settings.cluster or settings.is_networked):
-        logger.warning(
-            "caches were created in several projects (%s), and this process shares invalidations "
-            "only with those that began with the first; set WEFT_CLUSTER to name the application",
-            ", ".join(map(str, _app.projects)),
+        yield (
+            f"caches were created in several projects ({', '.join(map(str, _app.projects))}), and "
+            "this process shares invalidations only with those that began with the first; set "
+            "WEFT_CLUSTER to name the application"
         )
 
 

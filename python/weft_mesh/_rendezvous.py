@@ -5,11 +5,10 @@ import ipaddress
 import os
 import re
 import stat
-import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from . import _native
+from . import _native, _settings
 from ._native import MeshError
 from ._settings import IpAddress, Settings
 
@@ -19,6 +18,9 @@ DEFAULT_CLUSTER = "weft"
 FIRST_PORT = 7947
 KEY = "key"
 ROSTER = "roster-v1"
+REGISTER = "meshes-v1"
+# Each one takes a descriptor.
+_REGISTERS_MAX = 16
 # Each process checks its directory once a second, and leaves if that has been replaced.
 _SETTLE_S = 1.5
 
@@ -32,15 +34,17 @@ class Plan:
     name_prefix: str
     keys: tuple[str, ...] = field(repr=False)
     seeds: tuple[str, ...]
-    ip: IpAddress
+    ip: str
     # None lets the system choose a port.
     first_port: int | None
-    advertise: IpAddress | None
+    advertise: str | None
     is_strict: bool
-    roster: Path
+    roster: str
     # The peer starts again if the directory's own key changes.
-    local_key_file: Path
+    local_key_file: str
     local_key: str = field(repr=False)
+    # The path of each register, whether it is this user's, and whether other users can read it.
+    registers: tuple[tuple[str, bool, bool], ...]
     # The monotonic time by which the processes of any earlier directory have left.
     settled_at: float
 
@@ -63,7 +67,7 @@ def plan(settings: Settings, project: Path) -> Plan:
             _make_private(path)
         local_key = _local_key(directory / KEY)
         # Only a new key or roster changes the directory.
-        age = time.time() - directory.stat().st_mtime if (directory / ROSTER).exists() else 0
+        age = _native.file_age(str(directory)) if (directory / ROSTER).exists() else 0
     except (OSError, ValueError) as error:
         raise MeshError(
             f"cannot use {directory}: {error}; remove it, or set WEFT_RUNTIME_DIR to another "
@@ -77,14 +81,16 @@ def plan(settings: Settings, project: Path) -> Plan:
         name_prefix=f"{host}-py-{token}-",
         keys=settings.key if settings.is_networked else (local_key,),
         seeds=settings.seed,
-        ip=ip,
+        ip=_text(ip),
         first_port=(port or FIRST_PORT) if settings.is_networked else None,
-        advertise=settings.advertise,
+        advertise=_text(settings.advertise) if settings.advertise else None,
         is_strict=settings.horizon == "strict",
-        roster=directory / ROSTER,
-        local_key_file=directory / KEY,
+        roster=str(directory / ROSTER),
+        local_key_file=str(directory / KEY),
         local_key=local_key,
-        settled_at=time.monotonic() + _SETTLE_S - max(age, 0),
+        # The directory of a test process is separate on purpose, and has no predecessor.
+        registers=() if _settings.test_directory else _registers(directory.parent),
+        settled_at=0 if _settings.test_directory else _native.monotonic() + _SETTLE_S - age,
     )
 
 
@@ -101,10 +107,34 @@ def directory_of(settings: Settings, project: Path) -> Path:
     with contextlib.suppress(OSError):
         parts.append(str(Path("/proc/self/ns/net").readlink()))
     identity = _native.digest(os.fsencode("\0".join(parts)))
+    return (settings.runtime_dir or default_base()) / f"weft-{os.geteuid()}" / identity
+
+
+def default_base() -> Path:
+    """Returns the default of WEFT_RUNTIME_DIR."""
     # Not TMPDIR or XDG_RUNTIME_DIR, which differ between a service, cron and a shell. Unlike /tmp,
     # /dev/shm is also shared between systemd units with PrivateTmp.
-    base = settings.runtime_dir or Path("/dev/shm" if os.access("/dev/shm", os.W_OK) else "/tmp")
-    return base / f"weft-{os.geteuid()}" / identity
+    return Path("/dev/shm" if os.access("/dev/shm", os.W_OK) else "/tmp")
+
+
+def _registers(user_directory: Path) -> tuple[tuple[str, bool, bool], ...]:
+    """Includes the default one, where a process that lacks WEFT_RUNTIME_DIR looks."""
+    base, found = default_base(), {}
+    for directory in (user_directory, base / user_directory.name):
+        with contextlib.suppress(OSError, ValueError):
+            _make_private(directory)
+            found[directory.resolve() / REGISTER] = (True, False)
+    found[base / f"{user_directory.name}.{REGISTER}"] = (True, True)
+    with contextlib.suppress(OSError):
+        for path in base.iterdir():
+            if path.name.startswith("weft-") and path.suffix == f".{REGISTER}":
+                found.setdefault(path, (False, True))
+    return tuple((str(path), *kind) for path, kind in found.items())[:_REGISTERS_MAX]
+
+
+def _text(ip: IpAddress) -> str:
+    """Omits the zone of an IPv6 address, which the native module does not use."""
+    return str(ip).partition("%")[0]
 
 
 def _default_ip(settings: Settings) -> IpAddress:

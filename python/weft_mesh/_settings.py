@@ -26,6 +26,11 @@ _DURATION_MAX = timedelta(days=36_500)
 # Whitespace, and the invisible characters that pasted text carries.
 _PADDING = " \t\r\n\xa0\u200b\u200c\u200d\u2060\ufeff"
 
+# The pytest plugin's runtime directory, which overrides every setting that selects a mesh. The
+# variable passes it to child processes. It is read once, because tests may clear the environment.
+TEST_DIRECTORY_VARIABLE = "_WEFT_TEST_DIRECTORY"
+test_directory = os.environ.get(TEST_DIRECTORY_VARIABLE)
+
 
 @dataclass(frozen=True)
 class Settings:
@@ -48,6 +53,7 @@ class Settings:
 
 def read(arguments: Mapping[str, object]) -> Settings:
     """Returns the settings, or raises an error that names a bad one. Empty variables are unset."""
+    is_caching(arguments)
     values: dict[str, Any] = {}
     for name, parse in _PARSERS.items():
         source, value = name, arguments.get(name)
@@ -66,6 +72,28 @@ def read(arguments: Mapping[str, object]) -> Settings:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             raise kind(f"invalid {source}: {error}") from None
     return Settings(**values)
+
+
+def effective(arguments: Mapping[str, object]) -> Settings:
+    """Like `read`, but under pytest it selects the mesh of the test process."""
+    settings = read(arguments)
+    if test_directory:
+        return Settings("pytest", horizon=settings.horizon, runtime_dir=Path(test_directory))
+    return settings
+
+
+def is_caching(arguments: Mapping[str, object]) -> bool:
+    """Returns the switch. It is not part of `Settings`, because it can change while joined."""
+    if (given := arguments.get("caching")) is not None:
+        if not isinstance(given, bool):
+            raise TypeError(f"invalid caching: expected True or False, not {given!r}")
+        return given
+    text = os.environ.get("WEFT_CACHING", "").strip(_PADDING).lower()
+    if text in ("", "on", "true", "yes", "1"):
+        return True
+    if text in ("off", "false", "no", "0"):
+        return False
+    raise ValueError(f"invalid WEFT_CACHING: {text[:80]!r} is neither 'on' nor 'off'")
 
 
 def _read_keys(path: Path) -> tuple[str, ...]:

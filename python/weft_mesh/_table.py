@@ -3,7 +3,6 @@
 import functools
 import itertools
 import pickle
-import time
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, NamedTuple
@@ -55,7 +54,7 @@ class Table:
 
         `missed` is a key that the caller did not find, and that a new table has yet to count.
         """
-        peer = None if _peer.is_exiting() else _peer.start()
+        peer = _peer.start() if _peer.may_cache() else None
         if not isinstance(peer, Peer):
             return None
         flights = self.attach(peer, missed)
@@ -109,7 +108,7 @@ class Change:
                     raise
             else:
                 peer.state.has_unconfirmed = True
-                self.published_at = time.monotonic()
+                self.published_at = _native.monotonic()
                 return peer
         raise MeshError(f"cannot invalidate in other processes: {peer}")
 

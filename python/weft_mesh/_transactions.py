@@ -5,7 +5,6 @@ start. One that has written bypasses the caches, and publishes its invalidations
 """
 
 import contextlib
-import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
@@ -252,5 +251,5 @@ async def invalidate_async(change: Change) -> None:
 
 
 def _is_old(change: Change) -> bool:
-    age, delay = time.monotonic() - change.published_at, change.table.options.repeat_after
+    age, delay = _native.monotonic() - change.published_at, change.table.options.repeat_after
     return age >= ANNOUNCEMENT_AGE_MAX_S or (delay is not None and age >= delay.total_seconds() / 4)

@@ -27,6 +27,15 @@ WORKERS = 3
 CLIENTS = 6
 # Without these, a busy machine could make gunicorn kill a worker, and tests would share a socket.
 GUNICORN_FLAGS = [f"--timeout={TIMEOUT_S}", "--no-control-socket"]
+UWSGI_FLAGS = [
+    "--master",
+    "--die-on-term",
+    "--need-app",
+    "--disable-logging",
+    "--min-worker-lifetime=1",
+    # A worker misses the signal to stop if it arrives while that worker starts.
+    "--reload-mercy=15",
+]
 
 
 @dataclass
@@ -62,7 +71,7 @@ def supervised(log, command, stop=subprocess.Popen.terminate, cwd=APPS, **option
                 os.killpg(process.pid, signal.SIGKILL)
             # Pytest shows this for a test that fails.
             print(text := log.read_text())
-    for symptom in ("SIGSEGV", "SIGABRT", "panicked", "exiting with invalidations"):
+    for symptom in ("SIGSEGV", "SIGABRT", "Segmentation", "panicked", "exiting with invalidations"):
         assert symptom not in text
 
 
@@ -86,8 +95,17 @@ def fetch(port, method, path, body=None):
 @contextlib.contextmanager
 def gunicorn(directory, flags="", module="service"):
     port = reserve_ports()
-    command = ["gunicorn", f"--bind={HOST}:{port}", *GUNICORN_FLAGS, *flags.split()]
-    with _http_server(directory, [*command, f"{module}:wsgi"], port) as server:
+    command = [sys.executable, "-m", "gunicorn", f"--bind={HOST}:{port}", *GUNICORN_FLAGS]
+    with _http_server(directory, [*command, *flags.split(), f"{module}:wsgi"], port) as server:
+        yield server
+
+
+@contextlib.contextmanager
+def uwsgi(directory, flags="", module="service"):
+    port = reserve_ports()
+    command = ["uwsgi", f"--http-socket={HOST}:{port}", f"--virtualenv={sys.prefix}", *UWSGI_FLAGS]
+    command += [*flags.split(), f"--module={module}:wsgi"]
+    with _http_server(directory, command, port) as server:
         yield server
 
 
@@ -96,7 +114,7 @@ def uvicorn(directory, flags="", health_timeout_s=TIMEOUT_S):
     port = reserve_ports()
     command = ["uvicorn", f"--host={HOST}", f"--port={port}", "--lifespan=off", "--no-access-log"]
     command += [f"--timeout-worker-healthcheck={health_timeout_s}", *flags.split(), "service:asgi"]
-    with _http_server(directory, command, port) as server:
+    with _http_server(directory, [sys.executable, "-m", *command], port) as server:
         server.is_async = True
         yield server
 
@@ -144,7 +162,7 @@ def pool(directory, arguments):
 
 @contextlib.contextmanager
 def _http_server(directory, command, port):
-    command = [sys.executable, "-m", *command, f"--workers={WORKERS}"]
+    command = [*command, f"--workers={WORKERS}"]
     with (
         ThreadPoolExecutor(CLIENTS) as clients,
         supervised(directory / "server.log", command) as process,

@@ -5,6 +5,7 @@ clock, which all processes of a host share, so that the test can order reads and
 """
 
 import asyncio
+import atexit
 import json
 import os
 import time
@@ -47,6 +48,9 @@ def perform(request):
     if operation == "join_and_read":
         assert weft.ready(TIMEOUT_S), weft.status()
     began_at = time.monotonic_ns()
+    if operation == "write_at_exit":
+        atexit.register(perform, ("write", key, version))
+        return perform(("join_and_read", key, 0))
     if operation.endswith("read"):
         return reply(began_at, **load(key))
     store(key, version)

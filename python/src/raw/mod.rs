@@ -1,4 +1,4 @@
-//! All unsafe code of the module: a replaceable static reference, a fork handler and record locks.
+//! All unsafe code of the module: a static reference, system calls and calls of Python code.
 
 #![expect(unsafe_code, reason = "see the module documentation")]
 
@@ -10,6 +10,7 @@ use std::os::fd::AsRawFd as _;
 use std::ptr;
 use std::sync::atomic::AtomicPtr;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
+use std::time::Duration;
 
 /// An optional `&'static T` that can be replaced. It has no lock that a fork could inherit.
 pub(crate) struct StaticRef<T: Sync + 'static>(AtomicPtr<T>);
@@ -45,6 +46,20 @@ pub(crate) fn on_fork(in_child: extern "C" fn()) -> io::Result<()> {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(code)),
     }
+}
+
+pub(crate) fn user_id() -> u32 {
+    // SAFETY: the call has no arguments, and cannot fail.
+    unsafe { libc::geteuid() }
+}
+
+/// Reads `CLOCK_MONOTONIC`.
+pub(crate) fn monotonic() -> Duration {
+    // SAFETY: `timespec` consists of integers.
+    let mut now: libc::timespec = unsafe { std::mem::zeroed() };
+    // SAFETY: the pointer is valid. Every supported system has this clock, so the call succeeds.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut now) };
+    Duration::new(now.tv_sec.try_into().unwrap_or(0), now.tv_nsec.try_into().unwrap_or(0))
 }
 
 /// Takes a POSIX record lock on one byte. Returns `false` if another process has it.

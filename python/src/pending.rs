@@ -1,0 +1,73 @@
+//! Waits and clocks that work under gevent and asyncio, and that no test library patches.
+
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::{Mutex, OnceLock};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use pollster::block_on;
+use pyo3::prelude::*;
+
+use crate::peer::lock;
+use crate::raw;
+
+/// An operation of the peer, which starts when it is first polled.
+#[pyclass(frozen, module = "weft_mesh._native")]
+pub(crate) struct Pending {
+    future: Mutex<Pin<Box<dyn Future<Output = Option<String>> + Send>>>,
+    outcome: OnceLock<Option<String>>,
+}
+
+impl Pending {
+    /// Wraps a future whose output is the cause of its failure, if any.
+    pub(crate) fn new(future: impl Future<Output = Option<String>> + Send + 'static) -> Self {
+        Self { future: Mutex::new(Box::pin(future)), outcome: OnceLock::new() }
+    }
+}
+
+#[pymethods]
+impl Pending {
+    /// Returns whether the operation has ended.
+    fn poll(&self) -> bool {
+        let mut future = lock(&self.future);
+        if self.outcome.get().is_none()
+            && let Poll::Ready(it) = future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        {
+            self.outcome.get_or_init(|| it);
+        }
+        self.outcome.get().is_some()
+    }
+
+    /// Blocks the thread until it has.
+    fn wait(&self, py: Python<'_>) {
+        py.detach(|| {
+            let mut future = lock(&self.future);
+            self.outcome.get_or_init(|| block_on(future.as_mut()));
+        });
+    }
+
+    /// Why the operation has not succeeded, or `None` if it has.
+    #[getter]
+    fn problem(&self) -> Option<&str> {
+        self.outcome.get().map_or(Some("the wait was interrupted"), Option::as_deref)
+    }
+}
+
+/// Returns the seconds of `CLOCK_MONOTONIC`.
+#[pyfunction]
+pub(crate) fn monotonic() -> f64 {
+    raw::monotonic().as_secs_f64()
+}
+
+/// Blocks the thread, without the GIL. Python handles signals only afterwards.
+#[pyfunction]
+pub(crate) fn sleep(py: Python<'_>, seconds: f64) {
+    py.detach(|| std::thread::sleep(Duration::try_from_secs_f64(seconds).unwrap_or_default()));
+}
+
+/// Returns the seconds since a file was modified, or zero if that time is in the future.
+#[pyfunction]
+pub(crate) fn file_age(path: PathBuf) -> PyResult<f64> {
+    Ok(std::fs::metadata(path)?.modified()?.elapsed().unwrap_or_default().as_secs_f64())
+}

@@ -1,0 +1,67 @@
+"""The pytest plugin, as an application's suite uses it."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import weft_mesh as weft
+from support import TIMEOUT_S, reserve_ports, run
+
+PYTEST = [sys.executable, "-m", "pytest", "-p", "no:hypothesispytest"]
+APP = """
+import weft_mesh as weft
+weft.configure(cluster="test")
+users = weft.Cache("users")
+users.get("used at import")
+"""
+ISOLATED = """
+import os, pathlib, pytest
+from conftest import users, weft
+from support import worker
+
+@pytest.mark.parametrize("number", range(2))
+def test_empty(weft_clear, number):
+    assert users.get_or_load("key", lambda: number) == users.get("key") == number
+    assert len(weft.status().members) == 1
+    pathlib.Path(weft.status().name + ".peer").touch()
+
+def test_child(weft_clear, tmp_path):
+    with worker(tmp_path, "import weft_mesh as weft; users = weft.Cache('users')") as child:
+        assert child("weft.ready(60) and users.get_or_load(1, int) == users.get(1)")
+        weft_clear()
+        assert child("users.get(1)") is None
+"""
+SHARED = """
+from conftest import weft
+
+def test_server_is_a_member():
+    assert weft.ready(60) and len(weft.status().members) == 2
+"""
+
+
+def write_suite(directory, tests):
+    (directory / "conftest.py").write_text(APP)
+    (directory / "test_app.py").write_text(tests)
+
+
+def test_each_xdist_worker_has_a_mesh_with_its_children(tmp_path):
+    write_suite(tmp_path, ISOLATED)
+    seed = f"127.0.0.1:{reserve_ports(65)}"
+    variables = {"WEFT_SEED": seed, "WEFT_BIND": seed, "PYTHONPATH": str(Path(__file__).parent)}
+    env = os.environ | variables | {"PYTEST_ADDOPTS": ""}
+    run([*PYTEST, "-n2", "--dist=each"], cwd=tmp_path, env=env)
+    assert len(list(tmp_path.glob("*-0.peer"))) == 2
+
+
+def test_suite_that_needs_an_external_server_is_told_how_to_reach_it(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
+    write_suite(tmp_path, SHARED)
+    assert weft.ready(TIMEOUT_S)
+    failed = subprocess.run([*PYTEST, "-q"], cwd=tmp_path, capture_output=True, check=False)
+    assert b"-p no:weft_mesh" in failed.stdout
+    run([*PYTEST, "-p", "no:weft_mesh"], cwd=tmp_path)
+
+
+def test_import_does_not_load_pytest():
+    run([sys.executable, "-c", "import sys, weft_mesh; assert 'pytest' not in sys.modules"])

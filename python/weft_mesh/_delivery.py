@@ -1,0 +1,120 @@
+"""Waits until a peer has joined, and until other processes have its invalidations."""
+
+import logging
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from . import _native
+from ._native import MeshError, Peer, monotonic
+from ._splits import Detector
+from ._waits import Wait, finish, until, until_time
+
+if TYPE_CHECKING:
+    from ._flights import Flights
+
+logger = logging.getLogger("weft_mesh")
+
+# How long an invalidation waits for a new peer to join, counted from its start.
+_JOIN_WAIT_S = 3.0
+# How long an invalidation then waits until one other process has it.
+_HANDOVER_WAIT_S = 1.0
+# Waits run in slices, between which signals are handled and members that are gone are excused.
+_SLICE_MIN_S = 0.005
+_SLICE_MAX_S = 0.25
+# The library's longest wait for an acknowledgement.
+_PROBE_S = 3600.0
+_WARNING_INTERVAL_S = 5.0
+# The other meshes that a peer remembers having reported. It forgets the oldest first.
+_SPLITS_MAX = 64
+
+
+@dataclass
+class PeerState:
+    """The state of one peer. A forked child starts with a new one."""
+
+    # The monotonic time until which `flush` waits. See `Plan.settled_at`.
+    settled_at: float
+    detector: Detector
+    started_at: float = field(default_factory=monotonic)
+    # The loads in flight of each cache that has a table in this peer.
+    flights: dict[_native.Store, "Flights"] = field(default_factory=dict)
+    has_unconfirmed: bool = False
+    is_closed: bool = False
+    warned_at: float | None = None
+    # Why the last handover failed, and a wait that ends when any peer responds again.
+    silence: tuple[str, _native.Pending] | None = None
+    reported_splits: list[str] = field(default_factory=list)
+
+
+def join(peer: Peer, deadline: float) -> Wait[bool]:
+    """Waits until the peer has joined, and returns whether it has."""
+    yield from until(
+        lambda: _native.running_peer() is not peer or not peer.problem or monotonic() >= deadline
+    )
+    return not peer.problem
+
+
+def hand_over(peer: Peer) -> Wait[None]:
+    """Waits until one other process has this one's invalidations, or logs why none has."""
+    state: PeerState = peer.state
+    has_joined = yield from join(peer, state.started_at + _JOIN_WAIT_S)
+    problem = yield from _confirm(peer, monotonic() + _HANDOVER_WAIT_S, by_all=False)
+    if state.is_closed:
+        # `close` delivers the invalidations, or reports their loss.
+        return
+    if not problem:
+        state.silence = None
+    elif _native.running_peer() is peer and not _is_still_silent(peer, problem):
+        probe = peer.confirm(False, _PROBE_S)
+        probe.poll()
+        state.silence = (problem, probe)
+    problem = problem or (None if has_joined else peer.problem)
+    state.has_unconfirmed = problem is not None
+    now = monotonic()
+    if problem and (state.warned_at is None or now >= state.warned_at + _WARNING_INTERVAL_S):
+        state.warned_at = now
+        logger.warning("an invalidation is queued, but not confirmed: %s", problem)
+    _report_splits(peer)
+
+
+def flush(peer: Peer, deadline: float) -> Wait[None]:
+    """Waits until all other processes have this one's invalidations, or raises MeshError."""
+    deadline += max(0, peer.state.settled_at - monotonic())
+    yield from until_time(peer.state.settled_at)
+    yield from join(peer, deadline)
+    _report_splits(peer)
+    if problem := peer.problem or (yield from _confirm(peer, deadline, by_all=True)):
+        raise MeshError(f"invalidations are not confirmed: {problem}")
+    peer.state.has_unconfirmed, peer.state.silence = False, None
+
+
+def _confirm(peer: Peer, deadline: float, *, by_all: bool) -> Wait[str | None]:
+    """Returns what is still missing at the deadline, if anything."""
+    interval = _SLICE_MIN_S
+    while True:
+        next_attempt = monotonic() + interval
+        problem = yield from finish(peer.confirm(by_all, interval))
+        if not problem or monotonic() >= deadline or _native.running_peer() is not peer:
+            return problem
+        if not by_all and _is_still_silent(peer, problem):
+            return problem
+        yield from until_time(next_attempt)
+        interval = min(2 * interval, _SLICE_MAX_S)
+
+
+def _is_still_silent(peer: Peer, problem: str) -> bool:
+    """Returns whether the same processes have already had a full wait, and not responded since."""
+    state: PeerState = peer.state
+    silence = state.silence
+    if not silence or silence[0] != problem:
+        return False
+    # The probe also ends when no member is live.
+    return not silence[1].poll() or len(peer.members()) == 1
+
+
+def _report_splits(peer: Peer) -> None:
+    state: PeerState = peer.state
+    for cause, warning in state.detector.warnings(peer) if _native.running_peer() is peer else ():
+        if cause not in state.reported_splits:
+            state.reported_splits = [*state.reported_splits, cause][-_SPLITS_MAX:]
+            logger.warning("%s", warning)
