@@ -9,5 +9,5 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/python.sh
 
-install_wheel dist >&2
+install_wheel dist default >&2
 exec python bench/python.py "$@"

@@ -18,8 +18,8 @@ has() { command -v "$1" > /dev/null; }
 known=(
   actionlint cargo-deny cargo-nextest chromium curl faketime firefox-esr groupadd ip iptables jq kcat
   mariadbd mdbook memcached nats-server nginx node openssl postgres prometheus
-  prometheus-redis-exporter python3 qemu redis-server script shasum shellcheck skopeo
-  systemd-analyze umoci vagrant valgrind varnishd weed
+  prometheus-redis-exporter python3 python3-dev python3.10 python3.14 qemu redis-server script
+  shasum shellcheck skopeo systemd-analyze umoci vagrant valgrind varnishd weed
 )
 (($# > 0)) || set -- "${known[@]}"
 
@@ -45,6 +45,10 @@ for tool in "$@"; do
     node) need node nodejs; need npm npm ;;
     postgres) compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgresql ;;
     python3) python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv) ;;
+    python3-dev)
+      headers=$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))' || true)
+      [ -e "$headers/Python.h" ] || missing+=(python3-dev)
+      ;;
     qemu) need "qemu-$(uname -m)-static" qemu-user-static ;;
     redis-server) need redis-server redis-server; need redis-benchmark redis-tools ;;
     script) need script bsdutils ;;
@@ -114,6 +118,8 @@ for tool in "$@"; do
       ;;
     memcached | nats-server | prometheus-redis-exporter) extract "$tool" "$tool" ;;
     prometheus) extract prometheus prometheus promtool ;;
+    # The PATH is ignored, because pyenv puts commands there for versions that it will not run.
+    python3.*) [ -x "$tools/$tool/bin/python3" ] || conda "$tool" "python=${tool#python}" ;;
     weed) from_conda weed seaweedfs=4.18 ;; # the S3 server of the tests
     # The pinned Redis clients and test tools need newer interpreters than some distributions have.
     node)

@@ -8,7 +8,7 @@
 #   agents          agents with servers, in network namespaces or alone on the machine (root)
 #   servers         stores, brokers, sinks, Redis commands and staleness against real servers
 #   compat          the files of all releases, and a rolling upgrade from the latest
-#   python          the Python package, also under gunicorn, uvicorn and Celery
+#   python          the Python package on three interpreters, and in real servers with PostgreSQL
 #   sweeps          every fixed seed of the long sweeps, and the slow simulations
 #   clients         Redis clients and frameworks (root)
 #   browsers        the dashboard and the browser store (root)

@@ -1,10 +1,15 @@
 #!/usr/bin/env bash
-# Tests the Python package as an installed wheel, also under gunicorn, uvicorn and Celery.
+# Tests the Python package as an installed wheel, on `python3` and on Python 3.10 and 3.14.
 #
-#   scripts/test-python.sh           all of the steps below; run `cargo build` first
-#   scripts/test-python.sh install   builds an unoptimised wheel, and installs it under target/python
-#   scripts/test-python.sh lint      runs ruff, and mypy on the source
-#   scripts/test-python.sh test      runs pytest, with the options in PYTEST_ADDOPTS
+#   scripts/test-python.sh [OPTION...] [STEP...]   by default all steps; run `cargo build` first
+#
+#   install   builds an unoptimised wheel, and installs it under target/python
+#   lint      runs ruff, and mypy on the source
+#   test      runs pytest, with the options in PYTEST_ADDOPTS (-n0 runs one test at a time)
+#
+#   --full             runs the tests with real servers (gunicorn, uvicorn, uWSGI, Celery and
+#                      PostgreSQL) on every interpreter, instead of only on `python3`
+#   --python=VERSION   uses only one interpreter: 3.10, 3.14, or `default` for `python3`
 #
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
 set -euo pipefail
@@ -17,27 +22,59 @@ source scripts/lib/python.sh
 unset RUSTC_WORKSPACE_WRAPPER
 
 sources=(python/weft_mesh examples/python-decorator bench/python*.py)
+versions=(default 3.10 3.14)
+is_full=no
+# Enough concurrent tests to keep two cores busy.
+processes=4
 
-lint() {
-  install_python_packages
+runs_servers() { [[ $1 == default || $is_full == yes ]]; }
+
+run_install() {
+  local version
+  for version in "${versions[@]}"; do
+    [ "$version" = default ] || scripts/install-tools.sh "python$version"
+  done
+  install_wheel dev "${versions[@]}"
+  for version in "${versions[@]}"; do
+    if runs_servers "$version"; then install_uwsgi "$version"; fi
+  done
+}
+
+run_lint() {
+  install_python_packages default
   ruff check --no-cache python "${sources[@]}"
   ruff format --no-cache --check python "${sources[@]}"
   mypy --strict --python-version 3.10 --cache-dir "$python_dir/mypy" "${sources[@]}"
 }
 
-run_pytest() {
+run_test() {
+  local version venv options
   [ -x target/debug/weft ] || die "target/debug/weft is missing; run cargo build"
-  command -v redis-server > /dev/null || die "redis-server is missing; run scripts/install-tools.sh"
-  pytest --quiet --tb short -p no:cacheprovider python/tests
+  need_tools redis-server
+  for version in "${versions[@]}"; do
+    venv=$(venv_of "$version")
+    [ -x "$venv/bin/pytest" ] || die "$venv is missing; run scripts/test-python.sh install"
+    # As `addopts`, the number of processes can be overridden by PYTEST_ADDOPTS.
+    options=(--quiet --tb short -p no:cacheprovider -o "addopts=-n$processes --dist=worksteal")
+    if runs_servers "$version"; then
+      install_uwsgi "$version"
+    else
+      options+=(--ignore=python/tests/test_{postgres,servers}.py)
+    fi
+    PATH=$venv/bin:$PATH step "$("$venv/bin/python" --version)" pytest "${options[@]}" python/tests
+  done
+  summary
 }
 
-(($# > 0)) || set -- install lint test
+steps=()
 for arg in "$@"; do
   case $arg in
-    install) install_wheel dev ;;
-    lint) lint ;;
-    test) run_pytest ;;
+    install | lint | test) steps+=("$arg") ;;
+    --full) is_full=yes ;;
+    --python=default | --python=3.10 | --python=3.14) versions=("${arg#*=}") ;;
     -h | --help) usage ;;
     *) die "unknown argument: $arg (see --help)" ;;
   esac
 done
+((${#steps[@]} > 0)) || steps=(install lint test)
+for name in "${steps[@]}"; do "run_$name"; done

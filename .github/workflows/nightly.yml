@@ -20,6 +20,7 @@ jobs:
           - scripts/check-oldest-rust.sh
           - scripts/fuzz.sh 60
           - scripts/sanitize.sh
+          - scripts/test-python.sh --full
           - scripts/lint.sh advisories
           - scripts/campaign.sh --seeds 5000
           - scripts/campaign.sh regions --seeds 500
@@ -41,6 +42,11 @@ jobs:
           init-shell: none
       - if: endsWith(matrix.command, 'advisories')
         run: scripts/install-tools.sh cargo-deny
+      - if: contains(matrix.command, 'test-python')
+        run: |
+          scripts/install-tools.sh python3.10 python3.14
+          sudo scripts/install-tools.sh postgres python3 python3-dev redis-server
+          cargo build --locked -p weft-agent
       - run: ${{ matrix.command }}
       - if: failure()
         uses: actions/upload-artifact@v5

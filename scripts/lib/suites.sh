@@ -75,10 +75,10 @@ test_compat() {
   step "compat: mixed versions" scripts/compat.sh test latest
 }
 
-tools[python]="python3 redis-server"
+tools[python]="postgres python3 python3-dev python3.10 python3.14 redis-server"
 build_python() {
   compile_agent
-  step "python: build the wheel" scripts/test-python.sh install
+  step "python: build and install the wheel" scripts/test-python.sh install
 }
 test_python() { step "python" scripts/test-python.sh test; }
 
