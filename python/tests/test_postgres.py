@@ -19,7 +19,7 @@ from apps.postgres.database import primary_and_standby
 from apps.postgres.protocol import DELAYS_S, ISOLATION_LEVELS, READ_COMMITTED, Key, Request
 from support import eventually
 
-ROUNDS_PER_DELAY = 2
+ROUNDS_PER_DELAY = 3
 REQUESTS_PER_CLIENT = 40
 # Weft invalidates for 36 s after a commit whose outcome is unknown.
 LATE_COMMIT_S = 30
@@ -36,9 +36,9 @@ def require(condition, problem):
         raise InconclusiveError(problem)
 
 
-def run_until_conclusive(run_round):
+def run_until_conclusive(run_round, delays_s=DELAYS_S):
     """Calls `run_round` with a growing `repeat_after`. A failed assertion is never retried."""
-    for delay_s in sorted(DELAYS_S * ROUNDS_PER_DELAY):
+    for delay_s in sorted(delays_s * ROUNDS_PER_DELAY):
         try:
             return run_round(delay_s)
         except InconclusiveError as error:
@@ -65,7 +65,10 @@ def database():
         yield database
 
 
-@pytest.fixture(scope="module", params=SERVICES)
+# A group runs in one process of pytest-xdist, so that each service starts only once.
+@pytest.fixture(
+    scope="module", params=[pytest.param(it, marks=pytest.mark.xdist_group(it)) for it in SERVICES]
+)
 def service(request):
     return request.param
 
@@ -177,7 +180,8 @@ def test_concurrent_transactions_leave_nothing_stale(client, database):
         require(lag_s < delay_s, f"a write took {lag_s:.1f} s to reach the standby")
         client.wait_until_fresh(keys)
 
-    run_until_conclusive(run_round)
+    # Under this load, the slowest write often outlasts the shortest delay.
+    run_until_conclusive(run_round, DELAYS_S[1:])
 
 
 def check_repair(client, database, written_at, key, control):

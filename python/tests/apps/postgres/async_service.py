@@ -64,6 +64,7 @@ class AsyncHandler(Handler):
 
     async def undo(self):
         await self.savepoints.pop().rollback()
+        self.session.expire_all()
 
     async def pause(self, gate):
         await asyncio.to_thread(super().pause, gate)

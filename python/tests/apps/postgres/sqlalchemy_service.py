@@ -64,6 +64,8 @@ class SessionHandler(Handler):
 
     def undo(self):
         self.savepoints.pop().rollback()
+        # SQLAlchemy keeps the undone values of rows that were loaded after their update.
+        self.session.expire_all()
 
 
 application = serve(SessionHandler)
