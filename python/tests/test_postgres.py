@@ -128,6 +128,21 @@ def test_older_transaction_stores_no_old_value(client, isolation, writer):
     assert client.stale([key]) == []
 
 
+def test_nested_function_is_fresh_after_reads_during_commit(client):
+    # These separate the key's two invalidations. In the wrong order, a read between them would
+    # copy the old item into a new page.
+    padding = [client.new_key() for _ in range(200)]
+    for key in [client.new_key() for _ in range(3)]:
+        gate = client.new_gate()
+        steps = [("write", key, 1), ("invalidate", key, *padding), ("pause", gate)]
+        with client.paused(0, Request(steps, READ_COMMITTED), gate) as future:
+            client.fill([key])
+            gate.open()
+            while not future.done():
+                client.read([key], SURVIVORS)
+        client.wait_until_fresh([key])
+
+
 def random_request(rng, keys, values):
     reads = [("read", key) for key in rng.choices(keys, k=3)]
     if rng.random() < 0.6:

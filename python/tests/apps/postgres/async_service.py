@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+from itertools import product
 
 import asyncpg
 from sqlalchemy import select, update
@@ -52,8 +53,8 @@ class AsyncHandler(Handler):
         else:
             await self.session.execute(update(Item).filter_by(id=key.id).values(value=value))
 
-    async def invalidate(self, key):
-        for function in (async_item, async_page):
+    async def invalidate(self, *keys):
+        for function, key in product((async_item, async_page), keys):
             invalidate_on_commit(self.session, function[key.delay_s], key=key)
 
     async def savepoint(self):

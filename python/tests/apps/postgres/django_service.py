@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from itertools import product
 
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
@@ -80,8 +81,8 @@ class DjangoHandler(Handler):
     def write(self, key, value):
         Item(id=key.id, value=value).save(using=self.alias)
 
-    def invalidate(self, key):
-        for function in (item, page):
+    def invalidate(self, *keys):
+        for function, key in product((item, page), keys):
             invalidate_on_commit(function[key.delay_s], key=key, using=self.alias)
 
     def savepoint(self):

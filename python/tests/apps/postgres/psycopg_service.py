@@ -2,6 +2,7 @@
 
 import contextlib
 import threading
+from itertools import product
 
 import psycopg
 
@@ -51,8 +52,9 @@ class DriverHandler(Handler):
         self.written.add(key)
         connection().execute("UPDATE items SET value = %s WHERE id = %s", [value, key.id])
 
-    def invalidate(self, key):
-        self.changes += [function[key.delay_s].changing(key=key) for function in (item, page)]
+    def invalidate(self, *keys):
+        for function, key in product((item, page), keys):
+            self.changes.append(function[key.delay_s].changing(key=key))
 
     def savepoint(self):
         connection().execute("SAVEPOINT nested")

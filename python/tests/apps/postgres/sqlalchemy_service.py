@@ -1,5 +1,7 @@
 """The service in SQLAlchemy's ORM over psycopg, with one session for each request."""
 
+from itertools import product
+
 from sqlalchemy import create_engine, select, update
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
@@ -52,8 +54,8 @@ class SessionHandler(Handler):
         else:
             self.session.execute(update(Item).filter_by(id=key.id).values(value=value))
 
-    def invalidate(self, key):
-        for function in (item, page):
+    def invalidate(self, *keys):
+        for function, key in product((item, page), keys):
             invalidate_on_commit(self.session, function[key.delay_s], key=key)
 
     def savepoint(self):
