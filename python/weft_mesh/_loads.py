@@ -8,7 +8,6 @@ finds began after its call, so it can take that result. It thus waits for two lo
 The result or error of a load in an older transaction reaches others only through the cache.
 """
 
-import pickle
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import timedelta
 from typing import Any
@@ -142,7 +141,7 @@ class Miss:
         elif flight.error is not None and (is_newer or not self._tags):
             raise flight.error
         elif is_newer and flight.stored is not MISSING:
-            return pickle.loads(flight.stored) if self._table.options.copy else flight.stored
+            return self._table.decode(flight.stored) if self._table.decode else flight.stored
         return self._reread()
 
     def _fallback(self, error: Exception) -> Any:

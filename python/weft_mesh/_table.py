@@ -2,7 +2,6 @@
 
 import functools
 import itertools
-import pickle
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, NamedTuple
@@ -41,9 +40,13 @@ class Table:
 
     def __init__(self, name: str, options: Options, is_bypassed: Callable[..., bool]) -> None:
         self.name, self.options = name, options
-        self.store = _native.Store(
-            name, options, is_bypassed, pickle.loads if options.copy else None
-        )
+        self.decode: Callable[[bytes], object] | None = None
+        if options.copy:
+            # Most workers do not need this module.
+            import pickle
+
+            self.decode = pickle.loads
+        self.store = _native.Store(name, options, is_bypassed, self.decode)
         # For each shape of key template: the template, and the name and file of its function.
         self.functions: dict[tuple[str, ...], tuple[Template, str, str]] = {}
         # The monotonic time from which serving an expired value is logged again.

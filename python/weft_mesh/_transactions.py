@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from . import _native, _peer
 from ._native import MeshError, Peer, Reservation
 from ._table import Change, Table, sequence, tables, warn_once
+from ._values import PLAIN_TYPES
 
 # The invalidations that one transaction keeps. Beyond this, it empties their caches instead.
 PENDING_MAX = 10_000
@@ -23,8 +24,8 @@ _REFUSALS_MAX = 100
 # Waits until another process has the peer's invalidations.
 Wait = Callable[[Peer], None]
 
-# Each takes the arguments of a call, and calls `use` on the transactions that they belong to.
-argument_hooks: list[Callable[[Iterable[object]], None]] = []
+# Each takes an argument of a call, and calls `use` on any transaction that it belongs to.
+argument_hooks: list[Callable[[object], None]] = []
 
 # The references are weak, so that a transaction ends with a connection that is dropped unclosed.
 _entered: ContextVar[tuple["weakref.ref[Transaction]", ...]] = ContextVar(
@@ -200,7 +201,9 @@ def entered() -> list[Transaction]:
 def use_arguments(arguments: Iterable[object]) -> None:
     """Records that the caller uses the transactions to which its arguments belong."""
     for hook in argument_hooks:
-        hook(arguments)
+        for argument in arguments:
+            if type(argument) not in PLAIN_TYPES:
+                hook(argument)
 
 
 def has_written(

@@ -2,7 +2,6 @@
 
 import io
 import itertools
-import pickle
 import types
 from typing import Any
 
@@ -11,13 +10,15 @@ from ._table import warn_once
 MISSING: Any = object()
 
 _READERS = ("__next__", "__anext__", "fetchmany")
-_COMMON = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
+PLAIN_TYPES = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
 
 
 def encode(key: str, value: object, *, copies: bool) -> object:
     """Returns what to store for a value, or MISSING. Raises TypeError if it cannot be cached."""
-    is_single_use = type(value) not in _COMMON and _is_single_use(value)
+    is_single_use = type(value) not in PLAIN_TYPES and _is_single_use(value)
     if copies:
+        import pickle  # See `Table`.
+
         try:
             return pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
         except (pickle.PicklingError, AttributeError, TypeError) as error:

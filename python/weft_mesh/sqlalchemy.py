@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy import Connection
 from sqlalchemy.orm import Session, scoped_session
 
-from . import _transactions
+from . import _orm, _transactions
 from ._cache import Cache, change_of
 from ._cached import Cached
-from ._orm.sqlalchemy import is_in_transaction, owner_of, transaction_of, wait
+from ._orm.sqlalchemy import is_in_transaction, transaction_of, unwrapped, wait
 
 if TYPE_CHECKING:
     # This module needs greenlet, which is optional.
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     _Async = AsyncSession | AsyncConnection | async_scoped_session[Any]
 
 __all__ = ["invalidate_on_commit"]
+
+_orm.install()
 
 
 def invalidate_on_commit(
@@ -38,7 +40,7 @@ def invalidate_on_commit(
     Raises TypeError or ValueError for an unusable key, and MeshError like `Cache.invalidate`.
     """
     given: Any = session() if callable(session) and hasattr(session, "registry") else session
-    if (owner := owner_of(given)) is None:
+    if not isinstance(owner := unwrapped(given), Session | Connection):
         raise TypeError(f"expected an SQLAlchemy session or an open connection, not {session!r}")
     change, transaction = change_of(target, args, kwargs), transaction_of(owner)
     transaction.defer([change])

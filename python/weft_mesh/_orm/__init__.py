@@ -3,27 +3,34 @@
 A process that only reads need not import `weft_mesh.django`, and its fills must be safe too.
 """
 
-import importlib
 import re
 import sys
 
 from .._table import warn_once
 
-# By package: the module that shows that it is in use, and the oldest supported version.
-_untracked = {"django": ("django.db", (4, 1)), "sqlalchemy": ("sqlalchemy.engine", (2, 0))}
+# The modules that need hooks, and the oldest version of their package that these support.
+_untracked = {"django.db": (4, 1), "sqlalchemy.engine": (2, 0), "sqlalchemy.orm": (2, 0)}
 
 
 def install() -> None:
     """Installs any missing hooks. Importing a submodule does that, once."""
-    for package, (module, oldest) in list(_untracked.items()):
+    for module, oldest in _untracked.copy().items():
+        if module not in sys.modules:
+            continue
+        package = module.partition(".")[0]
         # Another thread may still be importing the package.
-        version = getattr(sys.modules.get(package), "__version__", None)
-        if module in sys.modules and isinstance(version, str):
-            if tuple(map(int, re.findall(r"\d+", version))) >= oldest:
-                importlib.import_module(f"{__name__}.{package}")
-            else:
-                warn_once(
-                    f"the transactions of {package} {version} are not tracked; upgrade it, or put "
-                    "them in `changing` and `snapshot` blocks"
-                )
-            _untracked.pop(package, None)
+        if not isinstance(version := getattr(sys.modules.get(package), "__version__", None), str):
+            continue
+        if tuple(map(int, re.findall(r"\d+", version))) < oldest:
+            warn_once(
+                f"the transactions of {package} {version} are not tracked; upgrade it, or put them "
+                "in `changing` and `snapshot` blocks"
+            )
+        # Tools that bundle applications find only literal imports.
+        elif module == "django.db":
+            from . import django  # noqa: F401
+        elif module == "sqlalchemy.engine":
+            from . import sqlalchemy  # noqa: F401
+        else:
+            from . import sqlalchemy_sessions  # noqa: F401
+        _untracked.pop(module, None)

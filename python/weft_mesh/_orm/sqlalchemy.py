@@ -5,13 +5,14 @@ affects just the loads that use it: by a statement, through its identity map, or
 one of its objects as an argument.
 """
 
+from __future__ import annotations
+
 import sys
 import weakref
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, RootTransaction, event
-from sqlalchemy.orm import Session, SessionTransaction, object_session
 from sqlalchemy.util import concurrency
 
 from .. import _peer
@@ -19,6 +20,9 @@ from .._native import Peer
 from .._transactions import Snapshot, Transaction, argument_hooks
 from .sql import may_write
 from .wrapping import around
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
 
 # The attribute in which a connection or session has its `_State`.
 _STATE = "_weft_mesh_state"
@@ -32,18 +36,18 @@ class _State:
         self.partners: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
-def owner_of(value: Any) -> Connection | Session | None:
-    """Returns the synchronous connection or session that a value is or wraps, if any."""
+def unwrapped(value: Any) -> Any:
+    """Returns the connection or session behind an asynchronous one, or else the value itself."""
     # Looks only at the type, because reading an attribute would evaluate a lazy object.
     proxies = sys.modules.get("sqlalchemy.ext.asyncio.base")
     if issubclass(type(value), getattr(proxies, "ReversibleProxy", ())):
-        value = getattr(value, "sync_session", None) or getattr(value, "sync_connection", None)
-    return value if issubclass(type(value), (Connection, Session)) else None
+        return getattr(value, "sync_session", None) or getattr(value, "sync_connection", None)
+    return value
 
 
 def transaction_of(owner: Connection | Session) -> Transaction:
     """Returns the current transaction, or the next one if none has begun."""
-    return _state_of(owner).transaction
+    return state_of(owner).transaction
 
 
 def is_in_transaction(owner: Connection | Session) -> bool:
@@ -66,7 +70,8 @@ def wait(peer: Peer | None) -> None:
         _peer.hand_over(peer)
 
 
-def _state_of(owner: Connection | Session) -> _State:
+def state_of(owner: Connection | Session) -> _State:
+    """Returns the state, and creates it if necessary."""
     state: _State | None = vars(owner).get(_STATE)
     if state is None:
         # Anything that the owner has done so far precedes these hooks.
@@ -74,59 +79,58 @@ def _state_of(owner: Connection | Session) -> _State:
     return state
 
 
-def _begin(owner: Connection | Session, snapshot: Snapshot | None) -> None:
+def begin(owner: Connection | Session, snapshot: Snapshot | None) -> None:
+    """Starts a transaction, which takes over the invalidations that have preceded it."""
     previous: _State | None = vars(owner).get(_STATE)
     state = vars(owner)[_STATE] = _State(snapshot)
     if previous and previous.transaction.pending:
         state.transaction.defer(previous.transaction.pending)
-        state.transaction.use(writes=isinstance(owner, Session))
+        state.transaction.use(writes=not isinstance(owner, Connection))
 
 
-def _end(owner: Connection | Session) -> None:
+def end(owner: Connection | Session) -> None:
+    """Ends the transaction, and delivers its invalidations."""
     transaction = transaction_of(owner)
     vars(owner)[_STATE] = _State(transaction.snapshot)
     wait(transaction.end())
 
 
-def _has_old_rows(session: Session) -> bool:
+def has_old_rows(session: Session) -> bool:
     """Returns whether a session keeps data between transactions."""
     return not session.expire_on_commit and len(session.identity_map) > 0
 
 
-def _use_session(session: Session) -> None:
-    if session.in_transaction() or _has_old_rows(session):
-        state = _state_of(session)
+def use_session(session: Session) -> None:
+    """Records that the caller reads through a session."""
+    if session.in_transaction() or has_old_rows(session):
+        state = state_of(session)
         # Queries return objects with the changes that have not been flushed yet.
         state.transaction.use(writes=session.in_transaction() and not session._is_clean())
         for connection in filter(is_in_transaction, state.partners):
             transaction_of(connection).use()
 
 
-def _use_arguments(arguments: Iterable[object]) -> None:
-    for argument in arguments:
-        is_row = hasattr(type(argument), "__mapper__")
-        owner = object_session(argument) if is_row else owner_of(argument)
-        if isinstance(owner, Session):
-            _use_session(owner)
-        elif owner is not None and is_in_transaction(owner):
-            transaction_of(owner).use()
+def _use_argument(argument: object) -> None:
+    connection = unwrapped(argument)
+    if issubclass(type(connection), Connection) and is_in_transaction(connection):
+        transaction_of(connection).use()
 
 
-argument_hooks.append(_use_arguments)
+argument_hooks.append(_use_argument)
 
 
 @event.listens_for(Engine, "begin")
 def _begin_connection(connection: Connection) -> None:
-    _begin(connection, Snapshot())
+    begin(connection, Snapshot())
 
 
 @event.listens_for(Engine, "before_cursor_execute")
 def _execute(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
-    state = _state_of(connection)
+    state = state_of(connection)
     if is_in_transaction(connection):
         state.transaction.use(writes=state.transaction.has_written or may_write(statement))
     for session in state.partners:
-        _use_session(session)
+        use_session(session)
 
 
 # The events of connections precede the commit, so they cannot invalidate after it.
@@ -134,8 +138,8 @@ def _execute(connection: Connection, _cursor: object, statement: str, *_: object
 def _commit(original: Callable[..., None], root: RootTransaction) -> None:
     if not root.is_active:
         return original(root)
-    state = _state_of(root.connection)
-    for session in map(_state_of, state.partners):
+    state = state_of(root.connection)
+    for session in map(state_of, state.partners):
         state.transaction.defer(session.transaction.pending)
         # A session that has several databases needs its changes after each commit.
         if len(session.partners) == 1:
@@ -145,7 +149,7 @@ def _commit(original: Callable[..., None], root: RootTransaction) -> None:
             original(root)
     finally:
         if not root.is_active:
-            _end(root.connection)
+            end(root.connection)
 
 
 @around(RootTransaction, "rollback", "close")
@@ -155,40 +159,4 @@ def _rollback(original: Callable[..., None], root: RootTransaction) -> None:
         original(root)
     finally:
         if was_active:
-            _end(root.connection)
-
-
-@event.listens_for(Session, "after_transaction_create")
-def _begin_session(session: Session, transaction: SessionTransaction) -> None:
-    if transaction.parent is None:
-        _begin(session, transaction_of(session).snapshot if _has_old_rows(session) else Snapshot())
-
-
-@event.listens_for(Session, "after_begin")
-def _link(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
-    _state_of(session).partners.add(connection)
-    _state_of(connection).partners.add(session)
-    # The session's objects can outlast a transaction that began before the session's own.
-    own, joined = transaction_of(session), transaction_of(connection)
-    if joined.number < own.number and is_in_transaction(connection):
-        own.snapshot, own.number = joined.snapshot, joined.number
-
-
-@event.listens_for(Session, "after_transaction_end")
-def _end_session(session: Session, transaction: SessionTransaction) -> None:
-    if transaction.parent is None:
-        state = _state_of(session)
-        for connection in state.partners:
-            _state_of(connection).partners.discard(session)
-            # The session has joined a transaction that the application commits later.
-            if is_in_transaction(connection):
-                transaction_of(connection).defer(state.transaction.pending)
-        _end(session)
-
-
-# `Session.get` and many-to-one relationships can return an object without any event.
-@around(Session, "_identity_lookup")
-def _look_up(original: Callable[..., Any], session: Session, /, *args: Any, **kwargs: Any) -> Any:
-    if (found := original(session, *args, **kwargs)) is not None:
-        _use_session(session)
-    return found
+            end(root.connection)

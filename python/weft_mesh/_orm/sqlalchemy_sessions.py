@@ -1,0 +1,66 @@
+"""The hooks of SQLAlchemy's sessions. An application that uses only connections is spared the ORM."""
+
+from collections.abc import Callable
+from typing import Any
+
+from sqlalchemy import Connection, event
+from sqlalchemy.orm import Session, SessionTransaction, object_session
+
+from .._transactions import Snapshot, argument_hooks
+from .sqlalchemy import (
+    begin,
+    end,
+    has_old_rows,
+    is_in_transaction,
+    state_of,
+    transaction_of,
+    unwrapped,
+    use_session,
+)
+from .wrapping import around
+
+
+@event.listens_for(Session, "after_transaction_create")
+def _begin_session(session: Session, transaction: SessionTransaction) -> None:
+    if transaction.parent is None:
+        begin(session, transaction_of(session).snapshot if has_old_rows(session) else Snapshot())
+
+
+@event.listens_for(Session, "after_begin")
+def _link(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
+    state_of(session).partners.add(connection)
+    state_of(connection).partners.add(session)
+    # The session's objects can outlast a transaction that began before the session's own.
+    own, joined = transaction_of(session), transaction_of(connection)
+    if joined.number < own.number and is_in_transaction(connection):
+        own.snapshot, own.number = joined.snapshot, joined.number
+
+
+@event.listens_for(Session, "after_transaction_end")
+def _end_session(session: Session, transaction: SessionTransaction) -> None:
+    if transaction.parent is None:
+        state = state_of(session)
+        for connection in state.partners:
+            state_of(connection).partners.discard(session)
+            # The session has joined a transaction that the application commits later.
+            if is_in_transaction(connection):
+                transaction_of(connection).defer(state.transaction.pending)
+        end(session)
+
+
+# `Session.get` and many-to-one relationships can return an object without any event.
+@around(Session, "_identity_lookup")
+def _look_up(original: Callable[..., Any], session: Session, /, *args: Any, **kwargs: Any) -> Any:
+    if (found := original(session, *args, **kwargs)) is not None:
+        use_session(session)
+    return found
+
+
+def _use_argument(argument: object) -> None:
+    is_row = hasattr(type(argument), "__mapper__")
+    session: Any = object_session(argument) if is_row else unwrapped(argument)
+    if issubclass(type(session), Session):
+        use_session(session)
+
+
+argument_hooks.append(_use_argument)
