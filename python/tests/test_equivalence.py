@@ -47,6 +47,7 @@ WRAPPERS = {
     "appends": ("*args, **kwargs", "return f(*args, 2, **kwargs)", False),
     "rebinds": ("*args, **kwargs", "args = (None, *args); return f(*args, **kwargs)", True),
     "slices": ("*args, **kwargs", "return f(*args[1:], **kwargs)", False),
+    "reverses": ("*args, **kwargs", "return f(*reversed(args), **kwargs)", False),
     "delegates": ("*args, **kwargs", "return partial(f, None)(*args, **kwargs)", True),
 }
 # Calls through these must also be cached, and be removed by the obvious invalidation.

@@ -75,6 +75,12 @@ def test_wrapper_that_forwards_its_arguments_changes_nothing(cache, caplog, deco
     assert not caplog.text
 
 
+def test_wrapper_of_unknown_effect_keeps_the_hits_of_a_key_with_every_argument(cache, caplog):
+    cached = cache.cached(pydantic.validate_call(orders))
+    assert cached("a", 7) is cached("a", 7) is cache.get("a:7:1")
+    assert not caplog.text
+
+
 def test_wrapper_option_is_not_ignored_by_the_default_key(cache):
     def name(number):
         return f"user{number}"

@@ -185,3 +185,9 @@ def test_key_that_an_f_string_spells_differently_is_reported(cache, caplog, valu
     assert not caplog.text
     cache.invalidate(f"org-{value}-user-7")
     assert "spelled or escaped differently" in caplog.text
+
+
+def test_tuple_that_is_meant_as_the_arguments_is_reported(cache, caplog):
+    cache.cached(lambda a, b: [])
+    cache.invalidate((1, 2))
+    assert "spelled or escaped differently" in caplog.text

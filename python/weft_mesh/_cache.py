@@ -197,11 +197,13 @@ class Cache:
     def __repr__(self) -> str:
         return f"<weft_mesh.Cache {self.name!r}>"
 
-    def _of_keys(self, keys: Iterable[Key]) -> Change:
+    def _of_keys(self, keys: tuple[Key, ...]) -> Change:
         """Warns of a key that seems meant for a function, but that none of them can have."""
         texts, functions = [key_text(key) for key in keys], list(self._table.functions.values())
-        for text in texts:
-            similar = [(it, name) for it, name, _ in functions if it.resembles(text)]
+        for key, text in zip(keys, texts, strict=True):
+            # A tuple is one value, but could be meant as the arguments.
+            plain = ":".join(map(str, key)) if isinstance(key, tuple) else text
+            similar = [(it, name) for it, name, _ in functions if it.resembles(plain)]
             if similar and not any(template.can_produce(text) for template, _ in similar):
                 name = similar[0][1]
                 warn_once(

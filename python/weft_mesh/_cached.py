@@ -23,7 +23,7 @@ S = TypeVar("S")
 KeyFunction = Callable[..., Key]
 
 # With these, `inspect.iscoroutinefunction` and the frameworks that use it see the function's kind.
-_FUNCTION_ATTRIBUTES = ("__code__", "__defaults__", "__kwdefaults__", "__globals__")
+_FUNCTION_ATTRIBUTES = ("__code__", "__defaults__", "__kwdefaults__", "__globals__", "__closure__")
 _KEY_METHODS = ("key", "invalidate", "invalidate_async", "changing")
 # Whether `classmethod` lets the object below it bind itself.
 _CLASSMETHOD_BINDS = sys.version_info < (3, 13)
@@ -67,7 +67,7 @@ class Cached(_native.Function, Generic[P, R]):
             raise TypeError(f"cannot cache the generator {name}; return a list instead")
         signature = _signatures.of(function)
         # A wrapper can have options of its own, which a given key is free to omit.
-        if key is not None and signature.is_wrapped and signature.knows_positions:
+        if key is not None and signature.is_wrapped:
             signature.ignores_other_keywords = True
         tag_templates = [Template("tag", tag, signature) for tag in tags]
         if callable(key):
@@ -193,8 +193,10 @@ class Cached(_native.Function, Generic[P, R]):
         if self._key_function:
             named = {"key": self._key_function(*args, **kwargs)}
         elif not self._signature.knows_defaults:
+            # The wrapper may give other values to a call that has the same key in another form.
             omitted = [name for name in self._used if name not in named]
-            owner ^= hash(",".join(omitted)) % 2**64
+            count = None if self._signature.knows_positions else len(args)
+            owner ^= hash(f"{count} {omitted}") % 2**64
         key, variant = self._key.native.format(named)
         return key, owner ^ variant
 
@@ -244,7 +246,7 @@ class Cached(_native.Function, Generic[P, R]):
         while frame and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
             frame = frame.f_back
         if frame and frame.f_locals.get("__qualname__") == name.rpartition(".")[0]:
-            self._awaits_class = hasattr(inspect.unwrap(self), "__code__")
+            self._awaits_class = "pydantic" in sys.modules
             if self._receiver not in (None, "self") and not _CLASSMETHOD_BINDS:
                 frame.f_locals[f"__weft_mesh_{id(self)}__"] = _ClassMethod(cast(Any, self))
 

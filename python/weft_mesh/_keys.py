@@ -26,6 +26,19 @@ KEY_BYTES_MAX = 65_536
 TAG_BYTES_MAX = 256
 TAGS_MAX = 64
 
+_TYPE_NAMES = {
+    "NoneType",
+    "str",
+    "int",
+    "float",
+    "bytes",
+    "Decimal",
+    "UUID",
+    "date",
+    "Enum",
+    "tuple",
+}
+
 
 def describe(label: str, value: object) -> tuple[str, int]:
     """Returns the text of a value, without escaping, and its variant. `label` is for errors."""
@@ -36,6 +49,12 @@ def describe(label: str, value: object) -> tuple[str, int]:
     if kind in ("int", "uuid", "date"):
         return text, 0
     return f"\\{kind}({text})", hash(repr(details)) % 2**64
+
+
+def has_key_type(value: object) -> bool:
+    """Returns whether a value's type can be part of a key."""
+    names = (it.__name__ for it in type(value).__mro__)
+    return not _TYPE_NAMES.isdisjoint(names)
 
 
 def key_text(key: object) -> str:

@@ -8,7 +8,7 @@ from inspect import Parameter
 from types import FunctionType
 from typing import Any
 
-from . import _native
+from ._keys import has_key_type
 
 VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
@@ -33,8 +33,6 @@ class Signature:
         self.knows_positions: bool = inner.knows_positions if inner else True
         # False if a wrapper may supply another value for an argument that the caller omits.
         self.knows_defaults: bool = inner.knows_defaults if inner else True
-        # The names that wrappers have for parameters that the function names differently.
-        self.aliases: set[str] = inner.aliases if inner else set()
         self.ignores_other_keywords = self.has_kwargs
         self.positional_max = sys.maxsize if self.has_args else len(self.positional)
 
@@ -49,7 +47,7 @@ class Signature:
             it.name: limits.get(it.kind, position)
             for position, it in enumerate(self.parameters.values())
             if it.kind not in VARIADIC
-        } | dict.fromkeys(self.aliases, -1)
+        }
 
     def bind(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], used: Collection[str]
@@ -63,22 +61,23 @@ class Signature:
         for name, value in kwargs.items():
             if len(args) <= (limit := self.keywords.get(name, -1)):
                 named[name] = value
-            elif limit >= 0 or name in self.aliases or not self.ignores_other_keywords:
+            elif limit >= 0 or not (self.ignores_other_keywords and self.knows_positions):
                 return None
         return named if all(name in named or name in self.defaults for name in used) else None
 
     def _may_be_shifted(
         self, by_position: dict[str, Any], kwargs: dict[str, Any], used: Collection[str]
     ) -> bool:
-        if list(by_position) in ([], ["self"], ["cls"]):
+        omitted = [it for name, it in by_position.items() if name not in (*used, "self", "cls")]
+        # A key that has all of them is unique, wherever they end up.
+        if not (omitted or (self.has_args and len(by_position) == len(self.positional))):
             return False
         # An inserted argument needs a free position after the last one.
         following = self.positional[len(by_position) :]
         if following[0] not in kwargs if following else self.has_args:
             return True
         # After any other change, an argument that the key omits could be the one that it needs.
-        omitted = (value for name, value in by_position.items() if name not in used)
-        return any(it is not None and _native.simple_text(it) is not None for it in omitted)
+        return any(map(has_key_type, omitted))
 
 
 def of(function: Any) -> Signature:
@@ -158,34 +157,25 @@ def _of_wrapper(wrapper: FunctionType, wrapped: object, inner: Signature) -> Sig
     if count is None or not inner.knows_positions:
         return _unknown(inner)
     head = inner.positional[:count]
-    added = [name for name in own.positional if name not in inner.parameters]
-    supplied = [name for name in head if name not in own.parameters]
-    renamed = {}
-    if added and supplied:
-        if list(map(own.positional.index, added)) != list(map(head.index, supplied)):
-            return _unknown(inner)
-        renamed = dict(zip(added, supplied, strict=True))
-    signature = Signature(_merge(own, inner, head, renamed), inner)
-    signature.aliases = inner.aliases | set(renamed)
+    has_other_names = any(name not in inner.parameters for name in own.positional)
+    if has_other_names and any(name not in own.parameters for name in head):
+        return _unknown(inner)
+    signature = Signature(_merge(own, inner, head), inner)
     signature.knows_defaults &= _wrappers.keeps_keywords(wrapper) and all(
-        signature.defaults.get(renamed.get(name, name), value) is value
-        for name, value in own.defaults.items()
+        signature.defaults.get(name, value) is value for name, value in own.defaults.items()
     )
     return signature
 
 
-def _merge(
-    own: Signature, inner: Signature, head: list[str], renamed: dict[str, str]
-) -> list[Parameter]:
+def _merge(own: Signature, inner: Signature, head: list[str]) -> list[Parameter]:
     """Returns the callers' parameters. The wrapper itself passes those in `head`."""
-    mine = {renamed.get(name, name): it for name, it in own.parameters.items()}
-    merged = {}
+    mine, merged = own.parameters, {}
     for name, it in mine.items():
         # An option of the wrapper is not part of the default key.
         is_option = not (own.has_args or name in inner.parameters or it.default is it.empty)
         if it.kind not in _POSITIONAL or is_option:
             break
-        merged[name] = it.replace(name=name)
+        merged[name] = it
     for name, it in inner.parameters.items():
         if name not in head:
             merged.setdefault(name, it)

@@ -46,8 +46,10 @@ class Snapshot:
         self._peer, self._reservations, self._refusals = _native.running_peer(), {}, 0
         if self._peer and not (is_late or self._peer.problem):
             for table in list(tables.values()):
-                table.attach(self._peer)
-                self._reservations[table] = table.store.reserve_any()
+                # A cache that cannot be created must not fail an unrelated transaction.
+                with contextlib.suppress(ValueError):
+                    table.attach(self._peer)
+                    self._reservations[table] = table.store.reserve_any()
         # Taken last, so that the reservations precede the reads of anything with a higher number.
         self.number = 0 if is_late else next(sequence)
 

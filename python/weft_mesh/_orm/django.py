@@ -1,5 +1,6 @@
 """Tracks Django's transactions. It has no signals for them, so this wraps its methods."""
 
+import contextlib
 from collections.abc import Callable
 from typing import Any
 
@@ -57,9 +58,10 @@ def _end(connection: BaseDatabaseWrapper) -> None:
 
 def _note(cursor: CursorWrapper, statement: Any = None) -> None:
     if transaction := transaction_of(cursor.db):
-        # Psycopg also accepts statements that are composed of objects.
+        # Psycopg also accepts statements that are composed of objects, and reports invalid ones.
         if hasattr(statement, "as_string"):
-            statement = statement.as_string(cursor.cursor)
+            with contextlib.suppress(Exception):
+                statement = statement.as_string(cursor.cursor)
         transaction.use(writes=transaction.has_written or may_write(statement))
 
 

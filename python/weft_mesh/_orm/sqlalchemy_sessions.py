@@ -1,4 +1,4 @@
-"""The hooks of SQLAlchemy's sessions. An application that uses only connections is spared the ORM."""
+"""The hooks of SQLAlchemy's sessions, which are separate because importing the ORM is costly."""
 
 from collections.abc import Callable
 from typing import Any
