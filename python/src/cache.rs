@@ -1,6 +1,6 @@
 //! The entries of one cache: lookups, fills and invalidations.
 
-use std::sync::atomic::AtomicIsize;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -20,8 +20,8 @@ use crate::raw::{StaticRef, callback};
 /// The owner of values that belong to no decorated function. As a reader, it accepts any value.
 const ANY_OWNER: u64 = 0;
 
-/// The open transactions of this process that have written. The GIL orders its accesses.
-static WRITERS: AtomicIsize = AtomicIsize::new(0);
+/// The number of [`Writer`]s. The GIL orders its accesses.
+static WRITERS: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone)]
 struct Value {
@@ -66,6 +66,10 @@ pub(crate) struct Reservation {
 #[pyclass(frozen, module = "weft_mesh._native")]
 pub(crate) struct Reservations(weft::cache::Reservations<Value>);
 
+/// Stands for a transaction that has written. While none exists, hits run no Python code.
+#[pyclass(frozen, module = "weft_mesh._native")]
+pub(crate) struct Writer;
+
 impl Value {
     #[inline(always)]
     fn read<'py>(&self, py: Python<'py>, owner: u64) -> Option<Bound<'py, PyAny>> {
@@ -105,7 +109,7 @@ impl Store {
         kwargs: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let call = args.map(|args| Call { receiver: None, args, kwargs });
-        Ok(self.lookup(default.py(), key.as_bytes(), owner, call)?.unwrap_or(default))
+        Ok(self.lookup(default.py(), key.as_bytes(), owner, call.as_ref())?.unwrap_or(default))
     }
 
     /// Like `get`, but also in a transaction that has written.
@@ -180,7 +184,7 @@ impl Store {
         py: Python<'py>,
         key: &[u8],
         owner: u64,
-        call: Option<Call<'_, 'py>>,
+        call: Option<&Call<'_, 'py>>,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
         if WRITERS.load(Relaxed) > 0 && self.is_bypassed(py, call)? {
             return Ok(None);
@@ -189,7 +193,7 @@ impl Store {
     }
 
     #[cold]
-    fn is_bypassed<'py>(&self, py: Python<'py>, call: Option<Call<'_, 'py>>) -> PyResult<bool> {
+    fn is_bypassed<'py>(&self, py: Python<'py>, call: Option<&Call<'_, 'py>>) -> PyResult<bool> {
         let receiver = call.and_then(|it| it.receiver).into_pyobject(py)?;
         let args = call.map(|it| it.args).into_pyobject(py)?;
         let kwargs = call.and_then(|it| it.kwargs).into_pyobject(py)?;
@@ -264,10 +268,19 @@ impl Reservations {
     }
 }
 
-/// Adds to the number of transactions that have written. While it is zero, hits run no Python code.
-#[pyfunction]
-pub(crate) fn count_writers(change: isize) {
-    WRITERS.fetch_add(change, Relaxed);
+#[pymethods]
+impl Writer {
+    #[new]
+    fn new() -> Self {
+        WRITERS.fetch_add(1, Relaxed);
+        Self
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        WRITERS.fetch_sub(1, Relaxed);
+    }
 }
 
 /// Applies an invalidation here and queues it, without blocking. If its commit is in doubt, the

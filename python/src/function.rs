@@ -79,6 +79,7 @@ impl Signature {
         count <= self.positional_max && call.kwargs.is_none_or(|it| self.accepts_named(count, it))
     }
 
+    #[inline(never)]
     fn accepts_named(&self, positional: usize, kwargs: &Bound<'_, PyDict>) -> bool {
         kwargs.iter().all(|(name, _)| match self.keywords.bind(name.py()).get_item(name) {
             Ok(Some(max)) => max.extract().is_ok_and(|max: isize| positional.cast_signed() <= max),
@@ -135,18 +136,23 @@ impl Drop for Method {
 #[inline(always)]
 fn call<'py>(function: &Bound<'py, Function>, call: Call<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
     let Function { store, key, signature, owner, is_async } = function.get();
-    let Some(template) = key.as_ref().filter(|_| signature.accepts(call)) else {
-        return load(function, call, None, *owner);
+    let template = match key {
+        Some(template) if signature.accepts(call) => template,
+        _ => return load(function, call, None, *owner),
     };
-    template.get().with_text(call, |key, variant| {
-        let owner = owner ^ variant;
-        if !is_async
-            && let Some(value) = store.get().lookup(function.py(), key, owner, Some(call))?
-        {
-            return Ok(value);
-        }
-        load(function, call, Some(key), owner)
-    })
+    template.get().with_text(
+        call,
+        #[inline(always)]
+        |key, variant| {
+            let owner = owner ^ variant;
+            if !is_async
+                && let Some(value) = store.get().lookup(function.py(), key, owner, Some(&call))?
+            {
+                return Ok(value);
+            }
+            load(function, call, Some(key), owner)
+        },
+    )
 }
 
 #[cold]

@@ -42,10 +42,10 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<cache::Store>()?;
     module.add_class::<cache::Reservation>()?;
     module.add_class::<cache::Reservations>()?;
+    module.add_class::<cache::Writer>()?;
     module.add_class::<function::Function>()?;
     module.add_class::<key::Template>()?;
     module.add_class::<handle::Handle>()?;
-    module.add_function(wrap_pyfunction!(cache::count_writers, module)?)?;
     module.add_function(wrap_pyfunction!(key::simple_text, module)?)?;
     module.add_function(wrap_pyfunction!(key::set_uuid_type, module)?)?;
     module.add_function(wrap_pyfunction!(handle::running_peer, module)?)?;

@@ -182,6 +182,14 @@ def test_uncommitted_write_reaches_no_other_thread(cache, name, is_closed):
     assert cache.get(1) == "old"
 
 
+def test_commit_repeats_an_invalidation_from_before_its_first_statement(name):
+    with transaction.atomic():
+        invalidate_on_commit(name, 1, using="other")
+        rename("new")
+        assert in_thread(lambda: name(1)) == "old"
+    assert name(1) == "new"
+
+
 def test_loader_that_writes_is_stored_only_if_it_commits(cache, name):
     with transaction.atomic():
         cache.get_or_load("inside", lambda: rename("new") or 1)

@@ -194,6 +194,14 @@ def test_iterator_is_refused(cache):
 
 
 def test_iterator_that_callers_do_not_use_up_still_works(cache, new_cache, caplog):
+    class Pages:
+        def __iter__(self):
+            self.rest = iter([1])
+            return self
+
+        def __next__(self):
+            return next(self.rest)
+
     def twice(cache, key, loader, read):
         return [read(cache.get_or_load(key, loader)) for _ in range(2)]
 
@@ -201,7 +209,14 @@ def test_iterator_that_callers_do_not_use_up_still_works(cache, new_cache, caplo
     assert len(set(twice(cache, "mock", mock.MagicMock, id))) == 1
     assert twice(cache, "file", lambda: io.StringIO("a"), list) == [["a"], ["a"]]
     assert twice(cache, "cycle", lambda: itertools.cycle("ab"), next) == ["a", "b"]
-    assert len(caplog.records) == 2
+    assert twice(cache, "pages", Pages, list) == [[1], [1]]
+    assert len(caplog.records) == 3
+
+
+def test_calls_that_keep_replacing_each_other_are_reported(cache, caplog):
+    functions = [cache.cached(key=lambda: 1)(lambda n=n: n) for n in range(2)]
+    assert [function() for function in functions * 51] == [0, 1] * 51
+    assert "replace each other" in caplog.text
 
 
 def test_ttl_of_a_function_replaces_that_of_the_cache(new_cache):

@@ -157,7 +157,9 @@ def test_uwsgi_exit_hooks_can_invalidate(observer, tmp_path):
     # uWSGI runs Python's hooks after the C library has destroyed the thread's local variables.
     with uwsgi(tmp_path) as server:
         observer.write_through(server, "write_at_exit")
-    observer.check()
+        # After SIGTERM, it skips the hooks of a worker that has not quite finished its request.
+        server.process.send_signal(signal.SIGHUP)
+        observer.check()
 
 
 def test_checker_detects_workers_in_separate_meshes(tmp_path):

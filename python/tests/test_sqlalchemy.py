@@ -6,6 +6,7 @@ import contextvars
 import gc
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from sqlalchemy import create_engine, event, select, update
@@ -99,7 +100,7 @@ def test_reader_stores_only_what_has_not_changed_since(cache, engine, name, othe
 
 
 @pytest.mark.parametrize("has_committed", [False, True])
-@pytest.mark.parametrize("how", ["get", "query", "argument"])
+@pytest.mark.parametrize("how", ["get", "query", "argument", "closure"])
 def test_row_that_a_session_holds_is_not_stored(cache, engine, other, how, has_committed):
     with Session(engine, expire_on_commit=False) as session:
         held = session.get(User, 1)
@@ -108,6 +109,7 @@ def test_row_that_a_session_holds_is_not_stored(cache, engine, other, how, has_c
         read = {
             "get": lambda: cache.get_or_load(1, lambda: session.get(User, 1).name),
             "query": lambda: cache.get_or_load(1, lambda: session.scalar(select(User)).name),
+            "closure": lambda: cache.get_or_load(1, lambda: held.name),
             "argument": lambda: cache.cached(key="1")(lambda user: user.name)(held),
         }
         assert (read[how](), cache.get(1)) == ("old", None)
@@ -127,6 +129,58 @@ def test_session_among_the_arguments_counts_in_any_context(cache, engine, name, 
         contextvars.Context().run(session.execute, RENAME)
         assert contextvars.Context().run(detached, db=session) == "new"
     assert (cache.get("detached"), cache.get(1)) == (None, "old")
+
+
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_write_counts_where_its_session_was_created(engine, name, other, is_flushed):
+    def write():
+        session.get(User, 1).name = "new"
+        session.flush() if is_flushed else None
+
+    with Session(engine) as session:
+        contextvars.Context().run(write)
+        name.invalidate(1)
+        assert other() == "old"
+        session.commit()
+    assert other() == "new"
+
+
+@pytest.mark.parametrize("how", ["add", "merge"])
+def test_row_from_an_earlier_session_is_not_stored(cache, engine, other, how):
+    with Session(engine) as session:
+        held = session.get(User, 1)
+    other(writes=True)
+    with Session(engine) as session:
+        held = session.merge(held, load=False) if how == "merge" else session.add(held) or held
+        assert cache.get_or_load(1, lambda: session.get(User, 1).name) == "old"
+        assert cache.get_or_load(1, lambda: session.scalar(select(User)).name) == "old"
+        cache.get_or_load("unrelated", lambda: session.scalar(select(7)))
+    assert (cache.get(1), cache.get("unrelated")) == (None, 7)
+
+
+def test_holder_of_the_last_connection_does_not_wait_for_a_load(cache, engine, name, monkeypatch):
+    monkeypatch.setattr("weft_mesh._flights.WAIT_MAX_S", 3_600)
+    small = create_engine(engine.url, pool_size=1, max_overflow=0)
+
+    def request():
+        with Session(small) as session, session.begin():
+            return name(session, 1)
+
+    with ThreadPoolExecutor(1) as pool, Session(small) as holder:
+        holder.scalar(select(1))
+        blocked = pool.submit(request)
+        eventually(lambda: len(cache._table.open()), 1)
+        assert name(holder, 1) == "old"
+    assert blocked.result() == "old"
+    small.dispose()
+
+
+def test_forgotten_session_does_not_defeat_unrelated_functions(cache, engine, monkeypatch):
+    monkeypatch.setattr("weft_mesh._snapshots.NEARBY_AGE_MAX_S", 0)
+    with Session(engine) as session:
+        session.scalar(select(1))
+        cache.clear()
+        assert cache.get_or_load(1, int) == cache.get(1) == 0
 
 
 def test_loader_can_commit_a_transaction_of_its_own(cache, engine):

@@ -65,6 +65,19 @@ def test_changing_blocks_that_nest_end_with_the_outer_cache(cache, published):
     assert published[-4:] == ["user", "page", "site", "index"]
 
 
+def test_block_that_moves_between_contexts_is_reported(caplog):
+    elsewhere((block := weft.snapshot()).__enter__)
+    elsewhere(block.__exit__, None, None, None)
+    assert "async def" in caplog.text
+
+
+def test_transaction_that_bypasses_many_calls_is_reported(cache, caplog):
+    with cache.changing(0):
+        for _ in range(1_000):
+            cache.get_or_load(1, int)
+    assert "1000 calls have bypassed" in caplog.text
+
+
 def test_transaction_with_too_many_changes_empties_their_caches(cache, read, monkeypatch):
     monkeypatch.setattr(_transactions, "PENDING_MAX", 3)
     with cache.changing(0):
@@ -96,7 +109,7 @@ def test_snapshot_stores_nothing_in_a_later_cache_or_peer(cache, new_cache, capl
             assert [cache.get_or_load(1, lambda n=n: n) for n in range(100)] == list(range(100))
 
     asyncio.run(main())
-    assert "refused 100 results of one transaction" in caplog.text
+    assert "refused 100 results" in caplog.text
 
 
 @pytest.mark.parametrize("waits_in_snapshot", [False, True])

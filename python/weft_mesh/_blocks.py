@@ -2,8 +2,9 @@
 
 from . import _native, _peer, _transactions
 from ._native import Peer
+from ._snapshots import Snapshot
 from ._table import Change, tables, warn_once
-from ._transactions import Snapshot, Transaction
+from ._transactions import Transaction
 
 
 class Block:
@@ -50,6 +51,12 @@ class Block:
         transaction, self._transaction = self._transaction, None
         if not transaction:
             return None
+        if transaction not in _transactions.entered():
+            warn_once(
+                "a `changing` or `snapshot` block ended in another context than it began in, so "
+                "calls inside it may have cached old or uncommitted data; in FastAPI, open it in "
+                "the endpoint or in an `async def` dependency"
+            )
         if self._change:
             _warn_if_late(self._change)
             # The block may have written in a transaction that commits after it.

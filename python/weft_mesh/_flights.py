@@ -2,7 +2,7 @@
 
 import contextlib
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from typing import Any
 
@@ -14,8 +14,10 @@ from ._values import MISSING
 # Callers stop waiting for a load of this age. It may hang, or need a lock that one of them holds.
 WAIT_MAX_S = 30.0
 
-# The loads in flight, by key and owner. Each has a running caller, which bounds their number.
-Flights = dict[tuple[str, int], "Flight"]
+# The loads in flight, by key, owner and `Reads.has_connection`. Each has a running caller, which
+# bounds their number. Callers with connections have a load of their own: another could be waiting
+# for the pool that they have exhausted, and theirs may read an old snapshot.
+Flights = dict[tuple[str, int, bool], "Flight"]
 
 _enclosing: ContextVar["Flight | None"] = ContextVar("weft_mesh_load", default=None)
 
@@ -23,11 +25,19 @@ _enclosing: ContextVar["Flight | None"] = ContextVar("weft_mesh_load", default=N
 class Flight:
     """One attempt to load a key, which lasts for a `with` block."""
 
-    def __init__(self, table: Table, flights: Flights, slot: tuple[str, int], arrival: int) -> None:
-        self.table, self.flights, self.slot, self.arrival = table, flights, slot, arrival
-        self._reservation = table.store.reserve(slot[0])
-        self.reads = Reads()
-        self.began_in_snapshot = self.reads.snapshot is not None
+    def __init__(
+        self,
+        table: Table,
+        flights: Flights,
+        key: str,
+        owner: int,
+        arrival: int,
+        arguments: Iterable[object],
+    ) -> None:
+        self.table, self.flights, self.arrival = table, flights, arrival
+        self._reservation = table.store.reserve(key)
+        self.reads = Reads(arguments)
+        self.slot = (key, owner, self.reads.has_connection())
         self.thread = threading.get_ident()
         self.enclosing = _enclosing.get()
         self.overdue_at = _native.monotonic() + WAIT_MAX_S

@@ -85,17 +85,18 @@ class Miss:
         """Returns None if the caller must not use the cache."""
         flights = self._table.open(self._key)
         if flights is None or _transactions.has_written():
+            _transactions.count_bypass()
             return None
-        return Flight(self._table, flights, (self._key, self._owner), self._arrival)
+        return Flight(self._table, flights, self._key, self._owner, self._arrival, self._arguments)
 
     def _board(self, mine: Flight, *, is_async: bool) -> Flight:
         """Returns the flight to wait for, or `mine` if the caller must run the loader."""
         flight = mine.flights.setdefault(mine.slot, mine)
-        if flight is mine or self._private_waits >= _PRIVATE_WAITS_MAX:
+        is_apart = self._private_waits >= _PRIVATE_WAITS_MAX or not mine.reads.is_storable()
+        if flight is mine or is_apart:
             return mine
         reservation = flight.reservation()
-        is_older = flight.began_in_snapshot and not mine.began_in_snapshot
-        if is_older or flight.is_done or not reservation or reservation.is_overtaken():
+        if flight.is_done or not reservation or reservation.is_overtaken():
             mine.flights[mine.slot] = mine
             return mine
         # Recorded first, so that of two loaders that need each other, at least one sees the cycle.
@@ -107,8 +108,9 @@ class Miss:
     def _prepare(self, mine: Flight) -> Any:
         """Precedes the call of the loader. Returns a value if that has become unnecessary."""
         mine.needs.clear()
-        _transactions.use_arguments(self._arguments)
-        return self._reread()
+        if (found := self._reread()) is MISSING and self._table.store.contains(self._key):
+            self._table.count_collision()
+        return found
 
     def _reread(self) -> Any:
         """Returns the value that another load has stored since the miss, if any."""
@@ -116,6 +118,7 @@ class Miss:
         return store.get(self._key, self._owner, MISSING) if store.contains(self._key) else MISSING
 
     def _fill(self, flight: Flight, value: Any) -> Any:
+        flight.reads.add_nearby(self._table)
         flight.stored = stored = encode(self._key, value, copies=self._table.options.copy)
         if stored is MISSING:
             flight.is_private = True

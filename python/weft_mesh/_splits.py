@@ -60,9 +60,9 @@ class Detector:
         for mesh, pid in dict(peer.other_meshes()).items():
             warning = (
                 f"process {pid} of this application is in another mesh ({mesh}), so it misses the "
-                f"invalidations of this one ({self._description}); run both as one user with the "
-                "same WEFT_CLUSTER and other WEFT_ settings, or give each its own WEFT_CLUSTER if "
-                "they share no data"
+                f"invalidations of this one ({self._description}); run both with the same user, "
+                "network namespace, WEFT_CLUSTER and other WEFT_ settings, or give each its own "
+                "WEFT_CLUSTER if they share no data"
             )
             yield mesh, warning
         if self._is_unseeded_container and all(

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 ANY_OWNER = 0
 # The warnings that are remembered, so that they are not logged again.
 _WARNINGS_MAX = 256
+# A few collisions are harmless, so a cache reports them only from this number on.
+_COLLISIONS_MAX = 100
 
 # Caches live as long as the process.
 tables: dict[str, "Table"] = {}
@@ -51,6 +53,7 @@ class Table:
         self.functions: dict[tuple[str, ...], tuple[Template, str, str]] = {}
         # The monotonic time from which serving an expired value is logged again.
         self.next_warning_at = 0.0
+        self._collisions = 0
 
     def open(self, missed: str | None = None) -> "Flights | None":
         """Joins the mesh if necessary. Returns None while this process must not store values.
@@ -72,6 +75,16 @@ class Table:
             if missed is not None:
                 self.store.get(missed, ANY_OWNER, None)
         return flights
+
+    def count_collision(self) -> None:
+        """Counts a miss of a key that has the result of a different call."""
+        self._collisions += 1
+        if self._collisions == _COLLISIONS_MAX:
+            warn_once(
+                f"different calls have one key in the cache {self.name!r}, and replace each "
+                "other's results; give each function a prefix, pass equal arguments in one form, "
+                "or use a key function"
+            )
 
     def stats(self) -> dict[str, int]:
         """Returns the counters of this process's table, or none if it has no peer."""

@@ -10,22 +10,26 @@ from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 
 from . import _native, _peer
-from ._native import MeshError, Peer, Reservation
-from ._table import Change, Table, sequence, tables, warn_once
+from ._native import MeshError, Peer
+from ._snapshots import Snapshot
+from ._table import Change, Table, sequence, warn_once
 from ._values import PLAIN_TYPES
 
 # The invalidations that one transaction keeps. Beyond this, it empties their caches instead.
 PENDING_MAX = 10_000
 # An invalidation of this age, or of a quarter of `repeat_after`, is announced again at the commit.
 ANNOUNCEMENT_AGE_MAX_S = 1.0
-# A snapshot that has kept this many results from being stored is reported.
-_REFUSALS_MAX = 100
+# A transaction in which this many calls have bypassed the caches is reported.
+_BYPASSES_MAX = 1_000
 
 # Waits until another process has the peer's invalidations.
 Wait = Callable[[Peer], None]
 
 # Each takes an argument of a call, and calls `use` on any transaction that it belongs to.
 argument_hooks: list[Callable[[object], None]] = []
+# Each returns the transactions of the sessions that the caller has recently created or used, and
+# calls `write` on those that have changes.
+nearby_hooks: list[Callable[[], list["Transaction"]]] = []
 
 # The references are weak, so that a transaction ends with a connection that is dropped unclosed.
 _entered: ContextVar[tuple["weakref.ref[Transaction]", ...]] = ContextVar(
@@ -34,68 +38,35 @@ _entered: ContextVar[tuple["weakref.ref[Transaction]", ...]] = ContextVar(
 _reads: ContextVar["Reads | None"] = ContextVar("weft_mesh_reads", default=None)
 
 
-class Snapshot:
-    """A reservation in each cache, from before a transaction's first read.
-
-    It has none if that read may already have happened, or if the process was not caching.
-    """
-
-    __slots__ = ("_peer", "_refusals", "_reservations", "number")
-
-    def __init__(self, *, is_late: bool = False) -> None:
-        self._peer, self._reservations, self._refusals = _native.running_peer(), {}, 0
-        if self._peer and not (is_late or self._peer.problem):
-            for table in list(tables.values()):
-                # A cache that cannot be created must not fail an unrelated transaction.
-                with contextlib.suppress(ValueError):
-                    table.attach(self._peer)
-                    self._reservations[table] = table.store.reserve_any()
-        # Taken last, so that the reservations precede the reads of anything with a higher number.
-        self.number = 0 if is_late else next(sequence)
-
-    def reserve(self, table: Table, key: str) -> Reservation | None:
-        """Returns a reservation that is as old as the snapshot."""
-        reservations = self._reservations.get(table)
-        is_valid = self._peer is _native.running_peer()
-        return reservations.of(key) if reservations and is_valid else None
-
-    def count_refusal(self, table: Table) -> None:
-        """Reports a transaction that stays open for so long that it defeats a cache."""
-        self._refusals += 1
-        if self._refusals == _REFUSALS_MAX:
-            warn_once(
-                f"the cache {table.name!r} has refused {_REFUSALS_MAX} results of one transaction "
-                "or session, which began before their invalidation or before this process joined; "
-                "end it sooner, or call `weft_mesh.ready()` before it"
-            )
-
-
 class Transaction:
     """The state of one transaction. `is_block` marks one that only a `with` block describes."""
 
-    is_open, has_written = True, False
+    is_open, has_written, has_connection = True, False, True
+    bypasses = 0
+    _writer: _native.Writer | None = None
 
     def __init__(self, snapshot: Snapshot | None, *, is_block: bool = False) -> None:
         self.snapshot, self.is_block = snapshot, is_block
         self.number = snapshot.number if snapshot else next(sequence)
         self.pending: set[Change] = set()
 
-    def __del__(self) -> None:
-        self._close()
-
     def enter(self) -> None:
         """Applies the transaction to the later calls of this thread, task or greenlet."""
         if weakref.ref(self) not in _entered.get():
             _entered.set(tuple(map(weakref.ref, [*entered(), self])))
 
+    def write(self) -> None:
+        """Makes the caller bypass the caches until the transaction ends."""
+        if not self.has_written:
+            self.has_written, self._writer = True, _native.Writer()
+        self.enter()
+
     def use(self, *, writes: bool = False) -> None:
         """Records that the caller, and any load that it is running, uses the transaction."""
-        if writes and not self.has_written:
-            _native.count_writers(1)
-            self.has_written = True
-        if self.has_written:
-            self.enter()
+        if writes or self.has_written:
+            self.write()
         if reads := _reads.get():
+            reads.has_source = True
             reads.add([self], self.snapshot)
 
     def defer(self, changes: Iterable[Change]) -> None:
@@ -122,7 +93,7 @@ class Transaction:
 
     def end(self) -> Peer | None:
         """Publishes the changes. Returns the peer if the caller must wait for their delivery."""
-        self._close()
+        self.is_open, self._writer = False, None
         try:
             return self.publish()
         except BaseException:
@@ -141,27 +112,27 @@ class Transaction:
             _peer.logger.error("caches may keep old values after a transaction: %s", error)
         return peer
 
-    def _close(self, count_writers: Callable[[int], None] = _native.count_writers) -> None:
-        # The default argument outlives this module's globals, when the interpreter exits.
-        was_open, self.is_open = self.is_open, False
-        if was_open and self.has_written:
-            count_writers(-1)
-
 
 class Reads:
     """The transactions in which a load reads. Create it after the load's own reservation."""
 
-    __slots__ = ("_enclosing", "_number", "_transactions", "is_stale", "snapshot")
-
-    def __init__(self) -> None:
+    def __init__(self, arguments: Iterable[object]) -> None:
         self._number, self._enclosing = next(sequence), _reads.get()
         self._transactions: set[Transaction] = set()
         # The oldest one, if it is older than the load.
         self.snapshot: Snapshot | None = None
         # Whether the load has used an expired value.
         self.is_stale = False
+        # Whether it has been seen to use any transaction.
+        self.has_source = False
+        self._nearby = _nearby()
         for transaction in entered():
             self.add([transaction], transaction.snapshot)
+        token = _reads.set(self)
+        try:
+            _use_arguments(arguments)
+        finally:
+            _reads.reset(token)
 
     def begin(self) -> None:
         """Records the transactions that the caller uses from now on."""
@@ -173,6 +144,7 @@ class Reads:
         if enclosing:
             enclosing.add(self._transactions, self.snapshot)
             enclosing.is_stale |= self.is_stale
+            enclosing.has_source |= self.has_source
             self._enclosing = None
 
     def add(self, transactions: Iterable[Transaction], snapshot: Snapshot | None) -> None:
@@ -183,6 +155,18 @@ class Reads:
                 self._transactions.add(transaction)
         if snapshot and snapshot.number < (self.snapshot.number if self.snapshot else self._number):
             self.snapshot = snapshot
+
+    def add_nearby(self, table: Table) -> None:
+        """Presumes that a finished load without a known source has used the caller's sessions.
+
+        It may have reached their rows through a closure, or queried them in another thread.
+        """
+        for it in () if self.has_source else (*self._nearby, *_nearby()):
+            self.add([it], it.snapshot if it.snapshot and it.snapshot.is_recent(table) else None)
+
+    def has_connection(self) -> bool:
+        """Returns whether the caller is in a transaction that occupies a connection."""
+        return any(it.has_connection for it in (*self._transactions, *self._nearby))
 
     def is_storable(self) -> bool:
         """Returns False if the result may contain uncommitted or expired data."""
@@ -200,7 +184,7 @@ def entered() -> list[Transaction]:
     return [it for reference in _entered.get() if (it := reference()) and it.is_open]
 
 
-def use_arguments(arguments: Iterable[object]) -> None:
+def _use_arguments(arguments: Iterable[object]) -> None:
     """Records that the caller uses the transactions to which its arguments belong."""
     for hook in argument_hooks:
         for argument in arguments:
@@ -216,11 +200,24 @@ def has_written(
     """Returns whether a call must bypass the caches."""
     # Another task or thread may have written through a session among the arguments.
     if argument_hooks and args is not None:
-        use_arguments((instance, *args, *(kwargs or {}).values()))
+        _use_arguments((instance, *args, *(kwargs or {}).values()))
+    for hook in nearby_hooks:
+        hook()
     for reference in _entered.get():
         if (it := reference()) and it.is_open and it.has_written:
             return True
     return False
+
+
+def count_bypass() -> None:
+    """Reports a transaction that has written, and then stays open for many calls."""
+    for transaction in entered():
+        transaction.bypasses += transaction.has_written
+        if transaction.bypasses == _BYPASSES_MAX:
+            warn_once(
+                f"{_BYPASSES_MAX} calls have bypassed the caches in one transaction that has "
+                "written; commit it sooner, or make those calls before its first write"
+            )
 
 
 def note_stale_read() -> None:
@@ -230,8 +227,9 @@ def note_stale_read() -> None:
 
 
 def defer(change: Change) -> None:
-    """Adds a change to the caller's transactions that have written."""
-    writers = [it for it in entered() if it.has_written]
+    """Adds a change to the caller's transactions, which may yet commit the data behind it."""
+    _nearby()
+    writers = [it for it in entered() if it.has_written or not it.is_block]
     # Of nested blocks, the outermost ends last.
     outermost = next((it for it in writers if it.is_block), None)
     for transaction in writers:
@@ -253,6 +251,10 @@ def invalidate(change: Change) -> None:
 async def invalidate_async(change: Change) -> None:
     """Like `invalidate`. Cancelling it abandons only the wait."""
     await _peer.hand_over_async(publish(change))
+
+
+def _nearby() -> list[Transaction]:
+    return [transaction for hook in nearby_hooks for transaction in hook()]
 
 
 def _is_old(change: Change) -> bool:

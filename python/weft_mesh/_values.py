@@ -32,9 +32,9 @@ def encode(key: str, value: object, *, copies: bool) -> object:
                 "first reader's transaction sees; return `list(queryset)`"
             )
         return value
-    # Programs can depend on these two kinds, which callers do not use up.
+    # Programs can depend on these kinds, which callers need not use up.
     kind = type(value).__name__
-    if isinstance(value, io.IOBase):
+    if isinstance(value, io.IOBase) or _may_restart(value):
         warn_once(f"a {kind} is not cached, as callers would share its position; return its data")
         return MISSING
     if isinstance(value, itertools.count | itertools.cycle) and not copies:
@@ -44,8 +44,14 @@ def encode(key: str, value: object, *, copies: bool) -> object:
         value.close()
     raise TypeError(
         f"cannot cache the {kind} for the key {key[:80]!r}, because it can be used only once; "
-        "return a list, or await it in an async loader"
+        "return a list, or await it in an `async def` loader or wrapper"
     )
+
+
+def _may_restart(value: object) -> bool:
+    """Returns whether `__iter__` does more than return the iterator, which is not a cursor."""
+    code = getattr(getattr(type(value), "__iter__", None), "__code__", None)
+    return bool(code and code.co_names) and not hasattr(value, "fetchmany")
 
 
 def _is_single_use(value: object) -> bool:

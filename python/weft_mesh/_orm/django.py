@@ -11,27 +11,35 @@ from django.db.backends.utils import CursorWrapper
 from django.db.transaction import Atomic, get_connection
 
 from .. import _peer
-from .._transactions import Snapshot, Transaction
+from .._snapshots import Snapshot
+from .._transactions import Transaction
 from .sql import may_write
 from .wrapping import around
 
-# The attribute of a connection that has its transaction, or None before the first statement. It is
-# absent if the transaction began before these hooks were installed.
+# The attribute of a connection that has its transaction, or None. It is absent if the
+# transaction began before these hooks were installed.
 _STATE = "_weft_mesh_transaction"
 # The methods of drivers that Django passes through, and that can write.
 _BULK_METHODS = frozenset({"copy", "copy_expert", "copy_from", "executescript"})
 
 
 def transaction_of(connection: BaseDatabaseWrapper) -> Transaction | None:
-    """Returns the connection's open transaction, without connecting."""
+    """Returns the connection's open transaction, which is about to read. Does not connect."""
+    if (transaction := _enter(connection)) and not transaction.snapshot:
+        transaction.snapshot = Snapshot()
+    return transaction
+
+
+def _enter(connection: BaseDatabaseWrapper) -> Transaction | None:
     if not _is_in_transaction(connection):
         return None
     state = vars(connection)
     transaction: Transaction | None = state.get(_STATE)
     if transaction is None:
         is_late = _STATE not in state and connection.connection is not None
-        transaction = state[_STATE] = Transaction(Snapshot(is_late=is_late))
-        transaction.use(writes=is_late)
+        transaction = state[_STATE] = Transaction(None)
+        if is_late:
+            transaction.use(writes=True)
     transaction.enter()
     return transaction
 
@@ -108,6 +116,12 @@ def _switch(
     finally:
         if connection.connection is None or connection.autocommit:
             _end(connection)
+
+
+@around(Atomic, "__enter__")
+def _begin(original: Callable[..., None], block: Atomic) -> None:
+    original(block)
+    _enter(get_connection(block.using))
 
 
 @around(Atomic, "__exit__")

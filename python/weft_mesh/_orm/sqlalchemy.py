@@ -2,7 +2,7 @@
 
 A thread or task can have several sessions, and keep them for long. One that has only read therefore
 affects just the loads that use it: by a statement, through its identity map, or by taking it or
-one of its objects as an argument.
+one of its objects as an argument. `Reads.add_nearby` covers loads that use none in these ways.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 import weakref
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, RootTransaction, event
@@ -17,7 +18,8 @@ from sqlalchemy.util import concurrency
 
 from .. import _peer
 from .._native import Peer
-from .._transactions import Snapshot, Transaction, argument_hooks
+from .._snapshots import Snapshot
+from .._transactions import Transaction, argument_hooks, nearby_hooks
 from .sql import may_write
 from .wrapping import around
 
@@ -26,14 +28,26 @@ if TYPE_CHECKING:
 
 # The attribute in which a connection or session has its `_State`.
 _STATE = "_weft_mesh_state"
+# The sessions and connections that a context remembers. A request rarely has more than two.
+_RECENT_MAX = 4
+# Stands for the transactions of unknown age that have read the objects which a session adopts.
+_FOREIGN = Transaction(Snapshot(is_late=True))
+_FOREIGN.has_connection = False
+
+_recent: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("weft_mesh_sessions", default=())
 
 
 class _State:
     """The transaction of a connection or session, and the sessions or connections that share it."""
 
-    def __init__(self, snapshot: Snapshot | None) -> None:
+    def __init__(
+        self, snapshot: Snapshot | None, foreign_tables: frozenset[str] = frozenset()
+    ) -> None:
         self.transaction = Transaction(snapshot)
         self.partners: weakref.WeakSet[Any] = weakref.WeakSet()
+        self.transaction.has_connection = False
+        # The tables of the objects that a session has adopted from another.
+        self.foreign_tables = foreign_tables
 
 
 def unwrapped(value: Any) -> Any:
@@ -83,6 +97,9 @@ def begin(owner: Connection | Session, snapshot: Snapshot | None) -> None:
     """Starts a transaction, which takes over the invalidations that have preceded it."""
     previous: _State | None = vars(owner).get(_STATE)
     state = vars(owner)[_STATE] = _State(snapshot)
+    state.transaction.has_connection = isinstance(owner, Connection)
+    if previous and previous.transaction.snapshot is snapshot:
+        state.foreign_tables = previous.foreign_tables
     if previous and previous.transaction.pending:
         state.transaction.defer(previous.transaction.pending)
         state.transaction.use(writes=not isinstance(owner, Connection))
@@ -91,7 +108,7 @@ def begin(owner: Connection | Session, snapshot: Snapshot | None) -> None:
 def end(owner: Connection | Session) -> None:
     """Ends the transaction, and delivers its invalidations."""
     transaction = transaction_of(owner)
-    vars(owner)[_STATE] = _State(transaction.snapshot)
+    vars(owner)[_STATE] = _State(transaction.snapshot, state_of(owner).foreign_tables)
     wait(transaction.end())
 
 
@@ -100,14 +117,41 @@ def has_old_rows(session: Session) -> bool:
     return not session.expire_on_commit and len(session.identity_map) > 0
 
 
-def use_session(session: Session) -> None:
-    """Records that the caller reads through a session."""
-    if session.in_transaction() or has_old_rows(session):
-        state = state_of(session)
+def remember(owner: Connection | Session) -> None:
+    """Records that the caller has created or used a connection or session."""
+    if (reference := weakref.ref(owner)) not in (recent := _recent.get()):
+        _recent.set((*(it for it in recent if it()), reference)[-_RECENT_MAX:])
+
+
+def use_session(session: Session, tables: str = "") -> None:
+    """Records that the caller reads through a session, from the tables that a text mentions."""
+    remember(session)
+    if transaction := _active(session):
+        transaction.use()
+        if any(name in tables for name in state_of(session).foreign_tables):
+            _FOREIGN.use()
+
+
+def _active(owner: Connection | Session) -> Transaction | None:
+    """Returns the transaction whose data the owner has, after checking it for writes."""
+    state = state_of(owner)
+    has_written = state.transaction.has_written
+    if isinstance(owner, Connection):
+        if not is_in_transaction(owner):
+            return None
+    elif owner.in_transaction():
         # Queries return objects with the changes that have not been flushed yet.
-        state.transaction.use(writes=session.in_transaction() and not session._is_clean())
-        for connection in filter(is_in_transaction, state.partners):
-            transaction_of(connection).use()
+        has_written = has_written or not owner._is_clean()
+    elif not has_old_rows(owner):
+        return None
+    if has_written:
+        state.transaction.write()
+    return state.transaction
+
+
+def _nearby() -> list[Transaction]:
+    owners = (it for reference in _recent.get() if (it := reference()) is not None)
+    return list(filter(None, map(_active, owners)))
 
 
 def _use_argument(argument: object) -> None:
@@ -117,6 +161,7 @@ def _use_argument(argument: object) -> None:
 
 
 argument_hooks.append(_use_argument)
+nearby_hooks.append(_nearby)
 
 
 @event.listens_for(Engine, "begin")
@@ -129,8 +174,12 @@ def _execute(connection: Connection, _cursor: object, statement: str, *_: object
     state = state_of(connection)
     if is_in_transaction(connection):
         state.transaction.use(writes=state.transaction.has_written or may_write(statement))
+    if not state.partners:
+        remember(connection)
     for session in state.partners:
-        use_session(session)
+        if state.transaction.has_written:
+            transaction_of(session).write()
+        use_session(session, statement)
 
 
 # The events of connections precede the commit, so they cannot invalidate after it.

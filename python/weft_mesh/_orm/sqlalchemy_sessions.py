@@ -6,18 +6,32 @@ from typing import Any
 from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session, SessionTransaction, object_session
 
-from .._transactions import Snapshot, argument_hooks
+from .._snapshots import Snapshot
+from .._transactions import argument_hooks
 from .sqlalchemy import (
     begin,
     end,
     has_old_rows,
     is_in_transaction,
+    remember,
     state_of,
     transaction_of,
     unwrapped,
     use_session,
 )
 from .wrapping import around
+
+
+# The transaction may begin in a child task or thread, whose context its parent does not see.
+@around(Session, "__init__")
+def _create(original: Callable[..., None], session: Session, /, *args: Any, **kwargs: Any) -> None:
+    original(session, *args, **kwargs)
+    remember(session)
+
+
+@event.listens_for(Session, "detached_to_persistent")
+def _adopt(session: Session, row: object) -> None:
+    state_of(session).foreign_tables |= set(_tables_of(row))
 
 
 @event.listens_for(Session, "after_transaction_create")
@@ -32,6 +46,7 @@ def _link(session: Session, _transaction: SessionTransaction, connection: Connec
     state_of(connection).partners.add(session)
     # The session's objects can outlast a transaction that began before the session's own.
     own, joined = transaction_of(session), transaction_of(connection)
+    own.has_connection = True
     if joined.number < own.number and is_in_transaction(connection):
         own.snapshot, own.number = joined.snapshot, joined.number
 
@@ -52,8 +67,13 @@ def _end_session(session: Session, transaction: SessionTransaction) -> None:
 @around(Session, "_identity_lookup")
 def _look_up(original: Callable[..., Any], session: Session, /, *args: Any, **kwargs: Any) -> Any:
     if (found := original(session, *args, **kwargs)) is not None:
-        use_session(session)
+        use_session(session, " ".join(_tables_of(found)))
     return found
+
+
+def _tables_of(row: object) -> list[str]:
+    mapper = getattr(type(row), "__mapper__", None)
+    return [table.name for table in mapper.tables] if mapper else []
 
 
 def _use_argument(argument: object) -> None:
