@@ -68,7 +68,9 @@ def test_wrapper_of_unknown_effect_warns_and_caches_only_clear_calls(cache, capl
     assert caplog.text.count("are not cached, because a decorator") == 1
 
 
-@pytest.mark.parametrize("decorate", [traced(), tenacity.retry, functools.lru_cache(0)])
+@pytest.mark.parametrize(
+    "decorate", [traced(), tenacity.retry, pydantic.validate_call, functools.lru_cache(0)]
+)
 def test_wrapper_that_forwards_its_arguments_changes_nothing(cache, caplog, decorate):
     cached = cache.cached(key="{user_id}:{page}")(decorate(orders))
     assert cached("a", 7) is cached("b", 7, 1) is cache.get("7:1")
@@ -76,7 +78,8 @@ def test_wrapper_that_forwards_its_arguments_changes_nothing(cache, caplog, deco
 
 
 def test_wrapper_of_unknown_effect_keeps_the_hits_of_a_key_with_every_argument(cache, caplog):
-    cached = cache.cached(pydantic.validate_call(orders))
+    forward = wrapt.decorator(lambda function, _, args, kwargs: function(*args, **kwargs))
+    cached = cache.cached(forward(orders))
     assert cached("a", 7) is cached("a", 7) is cache.get("a:7:1")
     assert not caplog.text
 

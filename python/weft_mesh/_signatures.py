@@ -13,7 +13,7 @@ from ._keys import has_key_type
 VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 # The wrappers of these packages pass their arguments on unchanged, but indirectly.
-_TRANSPARENT = ("asgiref", "backoff", "functools", "stamina", "tenacity", "weft_mesh")
+_TRANSPARENT = ("asgiref", "backoff", "functools", "pydantic", "stamina", "tenacity", "weft_mesh")
 
 
 class Signature:
