@@ -16,6 +16,7 @@ def _private_mesh(monkeypatch, tmp_path_factory):
         monkeypatch.delenv(name)
     monkeypatch.setenv("WEFT_RUNTIME_DIR", str(tmp_path_factory.mktemp("run")))
     monkeypatch.setenv("WEFT_CLUSTER", "test")
+    weft._table.warn_once.cache_clear()
     yield
     weft.close()
     monkeypatch.undo()

@@ -221,6 +221,16 @@ def test_commit_that_fails_covers_a_late_effect(cache, engine, name, other):
     eventually(lambda: cache.get(1), None)
 
 
+def test_cursor_of_the_driver_is_reported(cache, engine, name, caplog):
+    with engine.connect() as connection:
+        with cache.changing(1):
+            connection.connection.cursor()
+        name(connection, 1)
+        assert not caplog.text
+        connection.connection.cursor()
+    assert "hidden from SQLAlchemy" in caplog.text
+
+
 def test_dropped_session_stops_bypassing(cache, engine):
     Session(engine).execute(RENAME)
     gc.collect()

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -63,6 +64,17 @@ def test_changing_blocks_that_nest_end_with_the_outer_cache(cache, published):
     with cache.changing("user"), cache.changing("page"), cache.changing("site"):
         cache.invalidate("index")
     assert published[-4:] == ["user", "page", "site", "index"]
+
+
+def test_transaction_without_a_block_is_reported(read, caplog):
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        read(1, db)
+        with weft.snapshot():
+            db.execute("BEGIN")
+            read(2, db)
+            assert not caplog.text
+            elsewhere(read, 3, db)
+    assert "sqlite3 connection in a transaction" in caplog.text
 
 
 def test_block_that_moves_between_contexts_is_reported(caplog):

@@ -15,6 +15,7 @@ from typing import Any
 from . import _native, _orm, _transactions
 from ._flights import Flight
 from ._keys import check_key
+from ._orm.drivers import check_arguments
 from ._peer import logger
 from ._table import Table, sequence
 from ._values import MISSING, encode
@@ -44,6 +45,7 @@ class Miss:
         self._table, self._key, self._owner, self._tags = table, check_key(key), owner, tags
         self._ttl, self._arguments, self._arrival = ttl, arguments, next(sequence)
         _orm.install()
+        check_arguments(arguments)
 
     def load(self, loader: Callable[[], Any]) -> Any:
         """Returns the result of this caller's load, or of one that it can share."""

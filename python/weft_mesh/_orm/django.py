@@ -1,6 +1,7 @@
 """Tracks Django's transactions. It has no signals for them, so this wraps its methods."""
 
 import contextlib
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -13,6 +14,7 @@ from django.db.transaction import Atomic, get_connection
 from .. import _peer
 from .._snapshots import Snapshot
 from .._transactions import Transaction
+from .drivers import report
 from .sql import may_write
 from .wrapping import around
 
@@ -21,6 +23,7 @@ from .wrapping import around
 _STATE = "_weft_mesh_transaction"
 # The methods of drivers that Django passes through, and that can write.
 _BULK_METHODS = frozenset({"copy", "copy_expert", "copy_from", "executescript"})
+_BEGIN = re.compile(r"\s*(begin|start\s+transaction)\b[^;]*;?\s*$", re.IGNORECASE)
 
 
 def transaction_of(connection: BaseDatabaseWrapper) -> Transaction | None:
@@ -71,6 +74,9 @@ def _note(cursor: CursorWrapper, statement: Any = None) -> None:
             with contextlib.suppress(Exception):
                 statement = statement.as_string(cursor.cursor)
         transaction.use(writes=transaction.has_written or may_write(statement))
+    # SQLite's backend begins each atomic block with such a statement.
+    elif isinstance(statement, str) and _BEGIN.match(statement) and cursor.db.vendor != "sqlite":
+        report("a transaction began with raw SQL instead of `atomic`")
 
 
 @around(CursorWrapper, "execute", "executemany", "callproc")

@@ -14,12 +14,14 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, RootTransaction, event
+from sqlalchemy.pool import _ConnectionFairy
 from sqlalchemy.util import concurrency
 
 from .. import _peer
 from .._native import Peer
 from .._snapshots import Snapshot
 from .._transactions import Transaction, argument_hooks, nearby_hooks
+from .drivers import report
 from .sql import may_write
 from .wrapping import around
 
@@ -180,6 +182,15 @@ def _execute(connection: Connection, _cursor: object, statement: str, *_: object
         if state.transaction.has_written:
             transaction_of(session).write()
         use_session(session, statement)
+
+
+@around(_ConnectionFairy, "cursor")
+def _open_cursor(original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    # The frame in between is that of `around`.
+    caller = sys._getframe(1).f_back
+    if caller and "sqlalchemy" not in str(caller.f_globals.get("__name__")).split("."):
+        report("the statements of a driver's own cursor are hidden from SQLAlchemy")
+    return original(*args, **kwargs)
 
 
 # The events of connections precede the commit, so they cannot invalidate after it.
