@@ -15,7 +15,7 @@ use crate::MeshError;
 use crate::handle::Handle;
 use crate::key::Call;
 use crate::process::{self, Object};
-use crate::raw::{StaticRef, callback};
+use crate::raw::{StaticRef, callback, without_signals};
 
 /// The owner of values that belong to no decorated function. As a reader, it accepts any value.
 const ANY_OWNER: u64 = 0;
@@ -91,7 +91,7 @@ impl Store {
 
     /// Switches to the table in `peer`. Each previous one is empty, and its shell is leaked.
     fn attach(&self, peer: &Handle) -> PyResult<()> {
-        let table = self.build(peer.mesh()).map_err(|error| {
+        let table = without_signals(|| self.build(peer.mesh())).map_err(|error| {
             PyValueError::new_err(format!("cannot create the cache {:?}: {error}", self.name))
         })?;
         self.table.set(Some(Box::leak(Box::new(table))));
@@ -257,7 +257,9 @@ impl Reservation {
         let options = tags.iter().fold(EntryOptions::new(), EntryOptions::tag);
         let options = ttl.into_iter().fold(options, EntryOptions::ttl);
         let value = Value { object: Object::new(value), owner };
-        self.permit.take().is_some_and(|permit| permit.fill_with_options(value, &options))
+        self.permit
+            .take()
+            .is_some_and(|permit| without_signals(|| permit.fill_with_options(value, &options)))
     }
 }
 
@@ -294,11 +296,14 @@ fn publish<K: AsRef<[u8]> + Send>(
     is_in_doubt: bool,
 ) -> PyResult<()> {
     if is_in_doubt {
-        drop(invalidation.repeat_on_drop());
+        without_signals(|| drop(invalidation.repeat_on_drop()));
         return Ok(());
     }
-    let mut wait = invalidation.acked(0).publish_regardless().into_future();
-    match wait.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+    let outcome = without_signals(|| {
+        let mut wait = invalidation.acked(0).publish_regardless().into_future();
+        wait.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+    });
+    match outcome {
         Poll::Ready(Err(AckError::Publish(error))) => {
             Err(MeshError::new_err(format!("cannot invalidate: {error}")))
         }

@@ -10,7 +10,7 @@ use weft::Mesh;
 
 use crate::peer::{Peer, Plan, lock};
 use crate::pending::Pending;
-use crate::raw::callback;
+use crate::raw::{callback, without_signals};
 use crate::{MeshError, joining, process};
 
 /// The peer, as Python sees it.
@@ -40,8 +40,8 @@ pub(crate) fn start_peer(py: Python<'_>, plan: Plan, state: Py<PyAny>) -> PyResu
         }
         handle.get().peer.leave();
     }
-    let peer = Arc::new(Peer::start(plan)?);
-    if let Err(error) = joining::spawn(Arc::clone(&peer)) {
+    let peer = Arc::new(without_signals(|| Peer::start(plan))?);
+    if let Err(error) = without_signals(|| joining::spawn(Arc::clone(&peer))) {
         peer.leave();
         return Err(MeshError::new_err(format!("cannot start a thread: {error}")));
     }

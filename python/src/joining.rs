@@ -11,7 +11,7 @@ use pollster::block_on;
 use weft::status::Status;
 
 use crate::peer::{Peer, lock};
-use crate::process::{Level, log};
+use crate::process::{self, Level, log};
 use crate::roster::{Sibling, Stage};
 use crate::seeds::Hosts;
 
@@ -72,14 +72,19 @@ pub(crate) fn spawn(peer: Arc<Peer>) -> io::Result<()> {
         has_warned: false,
         peer,
     };
-    thread::Builder::new().name("weft-python".to_owned()).spawn(|| joining.run()).map(drop)
+    let forks = process::forks();
+    thread::Builder::new()
+        .name("weft-python".to_owned())
+        .spawn(move || joining.run(forks))
+        .map(drop)
 }
 
 impl Joining {
-    fn run(mut self) {
+    fn run(mut self, forks: usize) {
         loop {
             self.peer.leave_if_lost();
-            if !self.peer.mesh.is_running() {
+            let must_leave = self.peer.plan.leaves_after_fork && process::forks() != forks;
+            if must_leave || !self.peer.mesh.is_running() {
                 break;
             }
             self.update_seeds();

@@ -34,7 +34,7 @@ pyo3::create_exception!(
 // The GIL is what serialises the start and the end of a peer.
 #[pymodule(name = "_native", gil_used = true)]
 fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
-    raw::on_fork(process::forget_parent)?;
+    raw::on_fork(process::count_fork, process::forget_parent)?;
     log::install();
     process::find_logger(module.py())?;
     module.add("MeshError", module.py().get_type::<MeshError>())?;

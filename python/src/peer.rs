@@ -19,7 +19,7 @@ use weft::{Key, Mesh, StartError};
 use crate::process::{Level, log};
 use crate::register::Register;
 use crate::roster::{Roster, Sibling, Stage};
-use crate::{MeshError, seeds};
+use crate::{MeshError, raw, seeds};
 
 /// Every worker has a repair log. This holds several hundred thousand invalidations.
 const LOG_BYTES: usize = 4 * 1024 * 1024;
@@ -37,6 +37,7 @@ pub(crate) struct Plan {
     pub(crate) first_port: Option<u16>,
     advertise: Option<String>,
     is_strict: bool,
+    pub(crate) leaves_after_fork: bool,
     roster: PathBuf,
     local_key_file: PathBuf,
     local_key: String,
@@ -239,7 +240,8 @@ impl Peer {
     /// Tokio, and uWSGI runs Python's exit hooks after the caller's have been destroyed.
     pub(crate) fn spawn_leave(&self) -> std::io::Result<JoinHandle<bool>> {
         let (mesh, builder) = (self.mesh.clone(), thread::Builder::new());
-        builder.name("weft-leave".to_owned()).spawn(move || !block_on(mesh.leave()).undelivered)
+        let leave = move || !block_on(mesh.leave()).undelivered;
+        raw::without_signals(|| builder.name("weft-leave".to_owned()).spawn(leave))
     }
 }
 

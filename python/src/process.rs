@@ -20,6 +20,8 @@ static PROCESS: StaticRef<Process> = StaticRef::new();
 static LOG: StaticRef<Py<PyAny>> = StaticRef::new();
 /// Whether a queue may have items. This is all that a hit reads.
 static HAS_WORK: AtomicBool = AtomicBool::new(false);
+/// Relaxed accesses suffice, because it guards no other data.
+static FORKS: AtomicUsize = AtomicUsize::new(0);
 
 /// A cached Python object, which any thread may drop.
 pub(crate) struct Object(Option<Py<PyAny>>);
@@ -70,7 +72,17 @@ impl Drop for Object {
     }
 }
 
-/// The fork handler.
+/// The parent's fork handler.
+pub(crate) extern "C" fn count_fork() {
+    FORKS.fetch_add(1, Relaxed);
+}
+
+/// Returns a number that changes whenever this process forks.
+pub(crate) fn forks() -> usize {
+    FORKS.load(Relaxed)
+}
+
+/// The child's fork handler.
 pub(crate) extern "C" fn forget_parent() {
     PROCESS.set(None);
 }

@@ -71,8 +71,10 @@ impl Register {
     /// Lists this process. A description that is too long is truncated.
     pub(crate) fn publish(&self, entry: &str) -> io::Result<()> {
         let Some(offset) = self.offset else { return Ok(()) };
-        let hidden =
-            self.public_owner.and(Entry::parse(entry)).map_or(0, |it| it.description.len());
+        let hidden = self
+            .public_owner
+            .and_then(|_| Entry::parse(entry))
+            .map_or(0, |it| it.description.len());
         let mut slot = entry.as_bytes()[..entry.len() - hidden].to_vec();
         slot.resize(SLOT_BYTES as usize - 1, b' ');
         slot.push(b'\n');

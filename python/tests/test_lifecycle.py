@@ -128,6 +128,21 @@ entered.wait()
     assert "panicked" not in result.stderr
 
 
+def test_signals_reach_only_the_threads_of_the_application():
+    # Python would run the handler late, or never interrupt the main thread's system call.
+    result = script("""
+import pathlib, re
+for number in range(20_000):
+    cache.get_or_load(number, list)
+cache.invalidate(0), cache.clear(), weft.status()
+for status in pathlib.Path("/proc/self/task").glob("*/status"):
+    mask = int(re.search(r"SigBlk:\\s*(\\w+)", status.read_text())[1], 16)
+    if not mask >> (signal.SIGTERM - 1) & 1:
+        print(status.parent.name == str(os.getpid()))
+""")
+    assert result.stdout == "True\n"
+
+
 def test_signal_handler_can_use_the_cache():
     result = script("""
 calls = []

@@ -1,7 +1,9 @@
 """Runs one service in real servers and process pools, and checks its reads and invalidations."""
 
+import contextlib
 import signal
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -95,6 +97,13 @@ class Observer:
         return self._process(f"read({keys}, {self._is_async})")
 
 
+def thread_names(tasks):
+    for task in tasks.iterdir():
+        # The thread may have ended.
+        with contextlib.suppress(OSError):
+            yield (task / "comm").read_text()
+
+
 def each(servers):
     return pytest.mark.parametrize("start", servers.values(), ids=servers)
 
@@ -140,6 +149,10 @@ def test_workers_are_coherent_during_reload(start, observer, tmp_path):
         history = History(server)
         history.run(until=lambda: len(history.pids()) == WORKERS)
         old_workers = history.pids()
+        if server.process.args[0] == "uwsgi":
+            # Its master leaves the mesh, because a reload closes all of its descriptors.
+            tasks = Path(f"/proc/{server.process.pid}/task")
+            eventually(lambda: "weft-python\n" in thread_names(tasks), False)
         server.process.send_signal(signal.SIGHUP)
         history.run(ignoring=old_workers)
         observer.write_through(server)
@@ -160,6 +173,10 @@ def test_uwsgi_exit_hooks_can_invalidate(observer, tmp_path):
         # After SIGTERM, it skips the hooks of a worker that has not quite finished its request.
         server.process.send_signal(signal.SIGHUP)
         observer.check()
+        # The master cannot stop normally until it has restarted.
+        eventually(
+            lambda: (tmp_path / "server.log").read_text().count("spawned uWSGI worker"), 2 * WORKERS
+        )
 
 
 def test_checker_detects_workers_in_separate_meshes(tmp_path):

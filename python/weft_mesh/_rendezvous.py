@@ -5,6 +5,7 @@ import ipaddress
 import os
 import re
 import stat
+import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -39,6 +40,8 @@ class Plan:
     first_port: int | None
     advertise: str | None
     is_strict: bool
+    # To reload, the master of uWSGI closes every descriptor without running any exit hook.
+    leaves_after_fork: bool
     roster: str
     # The peer starts again if the directory's own key changes.
     local_key_file: str
@@ -85,6 +88,7 @@ def plan(settings: Settings, project: Path) -> Plan:
         first_port=(port or FIRST_PORT) if settings.is_networked else None,
         advertise=_text(settings.advertise) if settings.advertise else None,
         is_strict=settings.horizon == "strict",
+        leaves_after_fork=getattr(sys.modules.get("uwsgi"), "masterpid", int)() == os.getpid(),
         roster=str(directory / ROSTER),
         local_key_file=str(directory / KEY),
         local_key=local_key,

@@ -39,13 +39,37 @@ impl<T: Sync> StaticRef<T> {
     }
 }
 
-/// Runs `in_child` in every forked child, even if the fork bypasses Python's own hooks.
-pub(crate) fn on_fork(in_child: extern "C" fn()) -> io::Result<()> {
-    // SAFETY: the interpreter never unloads an extension module, so the handler stays valid.
-    match unsafe { libc::pthread_atfork(None, None, Some(in_child)) } {
+/// Runs the handlers after every fork, even one that bypasses Python's own hooks.
+pub(crate) fn on_fork(in_parent: extern "C" fn(), in_child: extern "C" fn()) -> io::Result<()> {
+    // SAFETY: the interpreter never unloads an extension module, so the handlers stay valid.
+    match unsafe { libc::pthread_atfork(None, Some(in_parent), Some(in_child)) } {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(code)),
     }
+}
+
+/// Runs code that may start threads, so that those never receive the application's signals.
+///
+/// Python can delay indefinitely the handler of a signal that another thread has received.
+pub(crate) fn without_signals<R>(run: impl FnOnce() -> R) -> R {
+    struct Restore(libc::sigset_t);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            // SAFETY: the set is valid, and the last argument may be null.
+            unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &raw const self.0, ptr::null_mut()) };
+        }
+    }
+    // SAFETY: a `sigset_t` consists of integers, and all pointers are valid.
+    let _restore = unsafe {
+        let (mut blocked, mut previous) = std::mem::zeroed();
+        libc::sigfillset(&raw mut blocked);
+        for fault in [libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGSEGV] {
+            libc::sigdelset(&raw mut blocked, fault);
+        }
+        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const blocked, &raw mut previous);
+        Restore(previous)
+    };
+    run()
 }
 
 pub(crate) fn user_id() -> u32 {
