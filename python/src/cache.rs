@@ -35,10 +35,10 @@ struct Value {
 #[derive(FromPyObject)]
 struct Options {
     capacity: usize,
-    ttl: Option<Duration>,
-    max_staleness: Option<Duration>,
-    repeat_after: Option<Duration>,
-    grace: Option<Duration>,
+    ttl: Option<f64>,
+    max_staleness: Option<f64>,
+    repeat_after: Option<f64>,
+    grace: Option<f64>,
 }
 
 /// A cache's settings, and its table in the latest peer.
@@ -228,10 +228,12 @@ impl Store {
     fn build(&self, mesh: &Mesh) -> Result<weft::Cache<Value>, weft::CacheError> {
         let Options { capacity, ttl, max_staleness, repeat_after, grace } = self.options;
         let builder = mesh.cache_builder(&self.name).capacity(capacity);
-        let builder = ttl.into_iter().fold(builder, CacheBuilder::time_to_live);
-        let builder = max_staleness.into_iter().fold(builder, CacheBuilder::max_staleness);
-        let builder = repeat_after.into_iter().fold(builder, CacheBuilder::repeat_after);
-        grace.into_iter().fold(builder, CacheBuilder::grace).build()
+        let builder = ttl.into_iter().map(seconds).fold(builder, CacheBuilder::time_to_live);
+        let builder =
+            max_staleness.into_iter().map(seconds).fold(builder, CacheBuilder::max_staleness);
+        let builder =
+            repeat_after.into_iter().map(seconds).fold(builder, CacheBuilder::repeat_after);
+        grace.into_iter().map(seconds).fold(builder, CacheBuilder::grace).build()
     }
 
     fn table(&self) -> PyResult<&'static weft::Cache<Value>> {
@@ -247,15 +249,9 @@ impl Reservation {
     }
 
     /// Stores the value, and returns whether it was accepted. `ttl` replaces the cache's.
-    fn fill(
-        &mut self,
-        value: Py<PyAny>,
-        owner: u64,
-        tags: Vec<String>,
-        ttl: Option<Duration>,
-    ) -> bool {
+    fn fill(&mut self, value: Py<PyAny>, owner: u64, tags: Vec<String>, ttl: Option<f64>) -> bool {
         let options = tags.iter().fold(EntryOptions::new(), EntryOptions::tag);
-        let options = ttl.into_iter().fold(options, EntryOptions::ttl);
+        let options = ttl.into_iter().map(seconds).fold(options, EntryOptions::ttl);
         let value = Value { object: Object::new(value), owner };
         self.permit
             .take()
@@ -283,6 +279,11 @@ impl Drop for Writer {
     fn drop(&mut self) {
         WRITERS.fetch_sub(1, Relaxed);
     }
+}
+
+/// Converts a duration that the Python code has validated.
+fn seconds(seconds: f64) -> Duration {
+    Duration::try_from_secs_f64(seconds).unwrap_or_default()
 }
 
 /// Applies an invalidation here and queues it, without blocking. If its commit is in doubt, the

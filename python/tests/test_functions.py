@@ -9,6 +9,7 @@ import io
 import itertools
 import sqlite3
 import sys
+from datetime import timedelta
 from unittest import mock
 
 import pydantic
@@ -260,8 +261,13 @@ def test_grace_serves_an_expired_value_until_it_is_invalidated(
         function()
 
 
+@pytest.mark.parametrize("delay", [0.1, 60])
+def test_repeat_after_accepts_its_limits(new_cache, delay):
+    assert new_cache(repeat_after=delay).get_or_load(1, int) == 0
+
+
 def test_grace_ends(new_cache):
-    function = failing_after_first(new_cache(grace=0.05))
+    function = failing_after_first(new_cache(grace=timedelta(milliseconds=50)))
     with pytest.raises(IndexError):
         eventually(function, "never")
 

@@ -80,7 +80,7 @@ def snapshot() -> Block:
 
 def _warn_if_late(change: Change) -> None:
     delay = change.table.options.repeat_after
-    if delay and _native.monotonic() - change.published_at > delay.total_seconds():
+    if delay and _native.monotonic() - change.published_at > delay:
         warn_once(
             f"a `changing` block took longer than the `repeat_after` of the cache "
             f"{change.table.name!r}, so a crash after its commit could have left an old value; "

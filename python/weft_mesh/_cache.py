@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
-from datetime import timedelta
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar, overload
 
@@ -20,8 +19,8 @@ R = TypeVar("R")
 
 _CAPACITY_MAX = 2**31
 # The library's range.
-_REPEAT_AFTER_MIN = timedelta(milliseconds=100)
-_REPEAT_AFTER_MAX = timedelta(seconds=60)
+_REPEAT_AFTER_MIN_S = 0.1
+_REPEAT_AFTER_MAX_S = 60
 
 
 @dataclass(frozen=True)
@@ -244,7 +243,7 @@ def options_of(
     if not isinstance(copy, bool):
         raise TypeError(f"copy must be True or False, not {copy!r}")
     delay = _optional_duration("repeat_after", repeat_after)
-    if delay is not None and not _REPEAT_AFTER_MIN <= delay <= _REPEAT_AFTER_MAX:
+    if delay is not None and not _REPEAT_AFTER_MIN_S <= delay <= _REPEAT_AFTER_MAX_S:
         raise ValueError(f"repeat_after must be from 0.1 to 60 seconds, not {repeat_after!r}")
     if grace is not None and max_staleness is not None:
         raise ValueError("grace would serve values beyond max_staleness; remove one of them")
@@ -288,5 +287,5 @@ def _tag_texts(tags: Iterable[Key]) -> list[str]:
     return [tag_text(tag) for tag in _listed(tags)]
 
 
-def _optional_duration(label: str, value: Duration | None) -> timedelta | None:
+def _optional_duration(label: str, value: Duration | None) -> float | None:
     return None if value is None else _settings.duration(label, value)

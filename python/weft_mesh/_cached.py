@@ -5,7 +5,6 @@ import inspect
 import sys
 import types
 from collections.abc import Callable, Sequence
-from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from . import _native, _orm, _signatures, _templates, _transactions
@@ -40,7 +39,7 @@ class Cached(_native.Function, Generic[P, R]):
     __qualname__: str
     __wrapped__: Callable[P, R]
     _table: Table
-    _ttl: timedelta | None
+    _ttl: float | None
     _is_async: bool
     _signature: _signatures.Signature
     _key: Template
@@ -58,7 +57,7 @@ class Cached(_native.Function, Generic[P, R]):
         function: Callable[P, R],
         key: str | KeyFunction | None,
         tags: Sequence[str],
-        ttl: timedelta | None,
+        ttl: float | None,
     ) -> "Cached[P, R]":
         name = getattr(function, "__qualname__", repr(function))
         if isinstance(function, classmethod | staticmethod | property) or not callable(function):

@@ -6,13 +6,13 @@ stored with the result. A call with another variant misses.
 """
 
 import sys
-from datetime import date, datetime, timezone
 from enum import Enum, Flag
 from typing import TYPE_CHECKING, Any
 
 from . import _native
 
 if TYPE_CHECKING:
+    from datetime import date, datetime
     from decimal import Decimal
     from uuid import UUID
 
@@ -96,14 +96,15 @@ def _parts(label: str, value: Any, details: list[object]) -> tuple[str, str]:
         member = value._value_ if isinstance(value, Flag) else value._name_
         details.append(id(value))
         return "enum", _escaped(label, f"{type(value).__qualname__}.{member}")
-    if isinstance(value, datetime):
+    if _is_a(value, "datetime", "datetime"):
         details += [value.isoformat(), value.fold, str(value.tzinfo), type(value.tzinfo)]
         return "datetime", _instant(value)
     if isinstance(value, float):
         details.append(float.hex(value))
         # The addition turns -0.0 into 0.0.
         return "float", repr(float(value) + 0.0)
-    if (decimal := sys.modules.get("decimal")) and isinstance(value, decimal.Decimal):
+    if _is_a(value, "decimal", "Decimal"):
+        decimal = sys.modules["decimal"]
         details.append(value.as_tuple())
         # The thread's own context would round.
         exact = decimal.Context(decimal.MAX_PREC, None, decimal.MIN_EMIN, decimal.MAX_EMAX, 1, 0)
@@ -122,9 +123,10 @@ def _exact_parts(label: str, value: Any) -> tuple[str, str]:
         return "int", int.__repr__(value)
     if isinstance(value, bytes):
         return "bytes", bytes.hex(value)
-    if isinstance(value, date):
-        return "date", date.isoformat(value)
-    if (uuid := sys.modules.get("uuid")) and isinstance(value, uuid.UUID):
+    if _is_a(value, "datetime", "date"):
+        return "date", f"{value.year:04}-{value.month:02}-{value.day:02}"
+    if _is_a(value, "uuid", "UUID"):
+        uuid = sys.modules["uuid"]
         _native.set_uuid_type(uuid.UUID)
         return "uuid", uuid.UUID.__str__(value)
     raise TypeError(
@@ -132,6 +134,11 @@ def _exact_parts(label: str, value: Any) -> tuple[str, str]:
         "bool, bytes, Decimal, UUID, date, datetime, Enum, tuple or None; convert it, or give "
         "`cached` a key function, or a template that omits it or names one of its attributes"
     )
+
+
+def _is_a(value: object, module: str, name: str) -> bool:
+    """Checks a type without importing it. No value can have it until its module is loaded."""
+    return isinstance(value, getattr(sys.modules.get(module), name, ()))
 
 
 def _escaped(label: str, text: str) -> str:
@@ -142,9 +149,10 @@ def _escaped(label: str, text: str) -> str:
     return text.replace("\\", "\\\\").replace(")", "\\)")
 
 
-def _instant(value: datetime) -> str:
+def _instant(value: "datetime") -> str:
+    utc = sys.modules["datetime"].timezone.utc
     try:
-        return (value if value.utcoffset() is None else value.astimezone(timezone.utc)).isoformat()
+        return (value if value.utcoffset() is None else value.astimezone(utc)).isoformat()
     except OverflowError:
         # The first and last days may be out of range in UTC.
         return value.isoformat()

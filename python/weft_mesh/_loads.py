@@ -9,7 +9,6 @@ The result or error of a load in an older transaction reaches others only throug
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from datetime import timedelta
 from typing import Any
 
 from . import _native, _orm, _transactions
@@ -39,7 +38,7 @@ class Miss:
         key: str,
         owner: int,
         tags: Sequence[str],
-        ttl: timedelta | None = None,
+        ttl: float | None = None,
         arguments: Iterable[object] = (),
     ) -> None:
         self._table, self._key, self._owner, self._tags = table, check_key(key), owner, tags

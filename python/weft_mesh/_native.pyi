@@ -1,5 +1,4 @@
 from collections.abc import Callable, Sequence
-from datetime import timedelta
 from typing import Any, final
 
 from typing_extensions import Self
@@ -40,7 +39,7 @@ class Peer:
 class Reservation:
     def is_overtaken(self) -> bool: ...
     def fill(
-        self, value: object, owner: int, tags: Sequence[str], ttl: timedelta | None
+        self, value: object, owner: int, tags: Sequence[str], ttl: float | None
     ) -> bool: ...
 
 @final

@@ -270,7 +270,7 @@ def _flush(timeout: Duration) -> Wait[None]:
 
 
 def _deadline(timeout: Duration) -> float:
-    return monotonic() + _settings.duration("timeout", timeout).total_seconds()
+    return monotonic() + _settings.duration("timeout", timeout)
 
 
 def _current_settings() -> _settings.Settings:

@@ -2,27 +2,32 @@
 
 import codecs
 import ipaddress
-import math
 import os
 import re
 import stat
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from . import _native
 
 IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
-Duration = float | timedelta
+if TYPE_CHECKING:
+    from datetime import timedelta
+
+    Duration = float | timedelta
+else:
+    # Importing that module would cost every worker memory.
+    Duration = object
 
 # The limits of the wire protocol and of the agent's key files.
 _NAME = re.compile(r"[!-~]{1,64}")
 _KEY = re.compile(r"[0-9a-fA-F]{64}")
 _KEYS_MAX = 4
 _KEY_FILE_BYTES_MAX = 64 * 1024
-_DURATION_MAX = timedelta(days=36_500)
+_DURATION_MAX_S = 36_500 * 86_400
 # Whitespace, and the invisible characters that pasted text carries.
 _PADDING = " \t\r\n\xa0\u200b\u200c\u200d\u2060\ufeff"
 
@@ -129,14 +134,16 @@ def name(value: object) -> str:
     return text
 
 
-def duration(label: str, value: Duration) -> timedelta:
-    """Converts a positive number of seconds."""
-    if isinstance(value, bool) or not isinstance(value, int | float | timedelta):
+def duration(label: str, value: Duration) -> float:
+    """Validates a positive duration, and returns its seconds."""
+    seconds: Any = value
+    if isinstance(value, getattr(sys.modules.get("datetime"), "timedelta", ())):
+        seconds = seconds.total_seconds()
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise TypeError(f"{label} must be a number of seconds or a timedelta, not {value!r}")
-    seconds = value.total_seconds() if isinstance(value, timedelta) else value
-    if not 0 < seconds < math.inf:
+    if not 0 < seconds < float("inf"):
         raise ValueError(f"{label} must be positive and finite, not {value!r}")
-    return timedelta(seconds=min(seconds, _DURATION_MAX.total_seconds()))
+    return float(min(seconds, _DURATION_MAX_S))
 
 
 def _text(value: object) -> str:

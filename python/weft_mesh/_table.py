@@ -3,7 +3,6 @@
 import functools
 import itertools
 from collections.abc import Callable, Sequence
-from datetime import timedelta
 from typing import TYPE_CHECKING, NamedTuple
 
 from . import _native, _peer
@@ -27,14 +26,14 @@ sequence = itertools.count(1)
 
 
 class Options(NamedTuple):
-    """The settings of a cache."""
+    """The settings of a cache. Durations are in seconds."""
 
     capacity: int
-    ttl: timedelta | None
-    max_staleness: timedelta | None
+    ttl: float | None
+    max_staleness: float | None
     copy: bool
-    repeat_after: timedelta | None
-    grace: timedelta | None
+    repeat_after: float | None
+    grace: float | None
 
 
 class Table:

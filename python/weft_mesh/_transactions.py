@@ -259,4 +259,4 @@ def _nearby() -> list[Transaction]:
 
 def _is_old(change: Change) -> bool:
     age, delay = _native.monotonic() - change.published_at, change.table.options.repeat_after
-    return age >= ANNOUNCEMENT_AGE_MAX_S or (delay is not None and age >= delay.total_seconds() / 4)
+    return age >= ANNOUNCEMENT_AGE_MAX_S or (delay is not None and age >= delay / 4)

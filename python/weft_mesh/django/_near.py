@@ -9,7 +9,6 @@ import contextlib
 import functools
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Set
-from datetime import timedelta
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -31,7 +30,7 @@ from ._shared import Shared, seconds_until
 # These are stored as they are. Any other value is stored as its pickle, which is the only `bytes`.
 _IMMUTABLE = frozenset({type(None), bool, int, float, str})
 # Keeps the lifetime of a copy without a deadline or TTL within the range of the clock.
-_LIFETIME_MAX = timedelta(days=365)
+_LIFETIME_MAX_S = 365 * 86_400
 
 
 class NearCache(BaseCache):
@@ -271,10 +270,10 @@ class NearCache(BaseCache):
             stored = MISSING
         if stored is MISSING:
             return
-        limit = self._table.options.ttl or _LIFETIME_MAX
+        limit = self._table.options.ttl or _LIFETIME_MAX_S
         # Read again, because pickling a large value takes time.
-        if (seconds := min(seconds_until(deadline), limit.total_seconds())) > 0:
-            reservation.fill(stored, ANY_OWNER, [], timedelta(seconds=seconds))
+        if (seconds := min(seconds_until(deadline), limit)) > 0:
+            reservation.fill(stored, ANY_OWNER, [], seconds)
 
     def _connection(self, *, for_write: bool) -> BaseDatabaseWrapper | None:
         """Returns the store's connection, if the store is a table."""
