@@ -55,8 +55,7 @@ run_test() {
     venv=$(venv_of "$version")
     [ -x "$venv/bin/pytest" ] || die "$venv is missing; run scripts/test-python.sh install"
     # As `addopts`, the number of processes can be overridden by PYTEST_ADDOPTS.
-    options=(--quiet --tb short -p no:cacheprovider -p no:weft_mesh)
-    options+=(-o "addopts=-n$processes --dist=loadgroup")
+    options=(--quiet --tb short -p no:cacheprovider -o "addopts=-n$processes --dist=loadgroup")
     if runs_servers "$version"; then
       install_uwsgi "$version"
     else

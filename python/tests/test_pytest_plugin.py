@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import weft_mesh as weft
 from support import TIMEOUT_S, reserve_ports, run
 
@@ -40,6 +42,13 @@ def test_server_is_a_member():
 """
 
 
+@pytest.fixture(autouse=True)
+def _outside_this_suite(monkeypatch):
+    for name in ("PYTEST_ADDOPTS", "PYTEST_XDIST_WORKER"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent))
+
+
 def write_suite(directory, tests):
     (directory / "conftest.py").write_text(APP)
     (directory / "test_app.py").write_text(tests)
@@ -48,16 +57,31 @@ def write_suite(directory, tests):
 def test_each_xdist_worker_has_a_mesh_with_its_children(tmp_path):
     write_suite(tmp_path, ISOLATED)
     seed = f"127.0.0.1:{reserve_ports(65)}"
-    variables = {"WEFT_SEED": seed, "WEFT_BIND": seed, "PYTHONPATH": str(Path(__file__).parent)}
-    env = os.environ | variables | {"PYTEST_ADDOPTS": ""}
+    env = os.environ | {"WEFT_SEED": seed, "WEFT_BIND": seed}
     run([*PYTEST, "-n2", "--dist=each"], cwd=tmp_path, env=env)
     assert len(list(tmp_path.glob("*-0.peer"))) == 2
 
 
-def test_suite_that_needs_an_external_server_is_told_how_to_reach_it(tmp_path, monkeypatch):
-    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
+@pytest.mark.parametrize("cluster", ["test", ""])
+def test_fixture_does_not_reach_an_external_server(tmp_path, cluster):
+    write_suite(tmp_path, ISOLATED)
+    (tmp_path / "conftest.py").write_text(APP.replace('cluster="test"', ""))
+    assert weft.ready(TIMEOUT_S)
+    run(PYTEST, cwd=tmp_path, env=os.environ | {"WEFT_CLUSTER": cluster})
+
+
+def test_fixture_warns_of_a_configured_seed(tmp_path):
+    seed = f"127.0.0.1:{reserve_ports(65)}"
+    write_suite(tmp_path, "def test_clears(weft_clear): pass")
+    (tmp_path / "conftest.py").write_text(APP.replace('cluster="test"', f"{seed=}, bind={seed!r}"))
+    assert "empties only this one's caches" in run(PYTEST, cwd=tmp_path).stdout
+
+
+def test_external_server_is_reached_if_named_and_explained_otherwise(tmp_path, monkeypatch):
     write_suite(tmp_path, SHARED)
     assert weft.ready(TIMEOUT_S)
+    run(PYTEST, cwd=tmp_path)
+    monkeypatch.delenv("WEFT_CLUSTER")
     failed = subprocess.run([*PYTEST, "-q"], cwd=tmp_path, capture_output=True, check=False)
     assert b"-p no:weft_mesh" in failed.stdout
     run([*PYTEST, "-p", "no:weft_mesh"], cwd=tmp_path)

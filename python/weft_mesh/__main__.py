@@ -19,7 +19,7 @@ def main() -> None:
     )
     project = _project.enclosing(parser.parse_args().project.resolve())
     try:
-        settings = _settings.effective({})
+        settings = _settings.read({})
         if settings.is_networked:
             sys.exit("this mesh has settings; give the agent the same seed, key and cluster name")
         directory = _rendezvous.directory_of(settings, project)

@@ -100,7 +100,7 @@ def configure(
     if caching is not None:
         arguments = (arguments or _app.arguments) | {"caching": caching}
     settings = _settings.read(arguments)
-    if _native.running_peer() and _settings.effective(arguments) != _current_settings():
+    if _native.running_peer() and settings != current_settings():
         raise RuntimeError(
             "this process has already joined a mesh with other settings; call `configure` before "
             "the first use of a cache, or call `close` first"
@@ -175,7 +175,7 @@ def close() -> None:
 
 def add_project(project: Path) -> None:
     """Records where a cache was created, and reports bad variables before the first request."""
-    settings = _current_settings()
+    settings = current_settings()
     is_guessed, _app.is_project_guessed = _app.is_project_guessed, False
     is_new = project not in _app.projects
     if not (is_new or is_guessed):
@@ -209,7 +209,7 @@ def start() -> Peer | str:
     pid, failed_at, cause = _app.failure
     if pid == os.getpid() and monotonic() < failed_at + _RETRY_INTERVAL_S:
         return cause
-    settings = _current_settings()
+    settings = current_settings()
     if not _app.projects:
         add_project(_project.of_caller())
         _app.is_project_guessed = not _project.is_caller_application()
@@ -273,8 +273,9 @@ def _deadline(timeout: Duration) -> float:
     return monotonic() + _settings.duration("timeout", timeout)
 
 
-def _current_settings() -> _settings.Settings:
-    return _settings.effective(_app.arguments)
+def current_settings() -> _settings.Settings:
+    """Returns the settings with which a new peer would start."""
+    return _settings.read(_app.arguments)
 
 
 def _apply_switch() -> bool:

@@ -1,10 +1,13 @@
 """Gives each pytest process a mesh of its own, which the processes that it starts inherit.
 
-pytest loads this module through an entry point. `-p no:weft_mesh` turns it off.
+It only changes the environment, so a suite can still choose another mesh. pytest loads this module
+through an entry point.
 """
 
+import os
 import shutil
 import tempfile
+import warnings
 from collections.abc import Callable, Generator
 from typing import Any
 
@@ -13,8 +16,10 @@ import pytest
 from . import _native, _peer, _settings
 from ._table import Change, tables
 
+_NETWORK_VARIABLES = {"WEFT_SEED", "WEFT_KEY", "WEFT_KEY_FILE", "WEFT_BIND", "WEFT_ADVERTISE"}
+_VARIABLES = {"WEFT_CLUSTER", *_NETWORK_VARIABLES}
 _NOTICE = (
-    "each test process has its own mesh, shared with children that inherit its environment; to "
+    "this test process has its own mesh, shared with children that inherit its environment; to "
     "share one with another server, run pytest with `-p no:weft_mesh`"
 )
 
@@ -22,29 +27,24 @@ _NOTICE = (
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: "pytest.Config") -> None:
     """Switches meshes before conftest.py or Django's settings can use a cache."""
-    _peer.close()
-    directory, patch = tempfile.mkdtemp(prefix="weft-test-"), pytest.MonkeyPatch()
-    patch.setenv(_settings.TEST_DIRECTORY_VARIABLE, directory)
-    patch.setattr(_settings, "test_directory", directory)
-
-    def restore() -> None:
-        _peer.close()
-        patch.undo()
-        shutil.rmtree(directory, ignore_errors=True)
-
-    early_config.add_cleanup(restore)
+    # A suite whose environment names a mesh may be meant to reach a server in it.
+    if "PYTEST_XDIST_WORKER" in os.environ or not any(map(os.environ.get, _VARIABLES)):
+        _isolate(early_config)
 
 
-def pytest_report_header() -> str:
-    """Announces the isolation."""
-    return f"weft_mesh: {_NOTICE}"
+def pytest_collection_finish(session: "pytest.Session") -> None:
+    """Keeps `weft_clear` away from the mesh that the environment names."""
+    clears = any("weft_clear" in getattr(item, "fixturenames", ()) for item in session.items)
+    if clears and any(map(os.environ.get, _VARIABLES)):
+        _isolate(session.config)
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport() -> Generator[None, Any, None]:
-    """Repeats the notice for each failure that the isolation could have caused."""
+    """Adds a notice to each failure that the isolation could have caused."""
     report = (yield).get_result()
-    if report.failed and _native.running_peer():
+    peer = _native.running_peer() if report.failed else None
+    if peer and peer.state.detector.settings.is_test:
         report.sections.append(("weft_mesh", _NOTICE))
 
 
@@ -53,9 +53,33 @@ def weft_clear() -> Callable[[], None]:
     """Empties this process's caches before the test, also in its children. Call it to repeat."""
 
     def clear() -> None:
+        if _peer.current_settings().seed:
+            warnings.warn(
+                "a seed connects the tests to other processes, so `weft_clear` empties only this "
+                "one's caches; do not configure a seed in tests",
+                stacklevel=2,
+            )
+            _peer.close()
+            return
         for table in list(tables.values()):
             Change(table).publish()
         _peer.flush()
 
     clear()
     return clear
+
+
+def _isolate(config: "pytest.Config") -> None:
+    _peer.close()
+    directory, patch = tempfile.mkdtemp(prefix=_settings.TEST_PREFIX), pytest.MonkeyPatch()
+    patch.setenv("WEFT_RUNTIME_DIR", directory)
+    # An empty variable counts as unset, and keeps a `.env` file from supplying it.
+    for name in os.environ.keys() & _NETWORK_VARIABLES:
+        patch.setenv(name, "")
+
+    def restore() -> None:
+        _peer.close()
+        patch.undo()
+        shutil.rmtree(directory, ignore_errors=True)
+
+    config.add_cleanup(restore)

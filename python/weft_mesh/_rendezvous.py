@@ -9,7 +9,7 @@ import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from . import _native, _settings
+from . import _native
 from ._native import MeshError
 from ._settings import IpAddress, Settings
 
@@ -93,8 +93,8 @@ def plan(settings: Settings, project: Path) -> Plan:
         local_key_file=str(directory / KEY),
         local_key=local_key,
         # The directory of a test process is separate on purpose, and has no predecessor.
-        registers=() if _settings.test_directory else _registers(directory.parent),
-        settled_at=0 if _settings.test_directory else _native.monotonic() + _SETTLE_S - age,
+        registers=() if settings.is_test else _registers(directory.parent),
+        settled_at=0 if settings.is_test else _native.monotonic() + _SETTLE_S - age,
     )
 
 
@@ -105,6 +105,9 @@ def directory_of(settings: Settings, project: Path) -> Path:
         keys = [str(settings.key_file)] if settings.key_file else list(settings.key[:1])
         ip, port = settings.bind or ("", None)
         parts = ["networked", settings.cluster or DEFAULT_CLUSTER, f"{ip} {port}", *keys]
+    elif settings.is_test and not settings.cluster:
+        # The scripts of a test's children are often outside the project.
+        parts = ["test"]
     else:
         parts = ["cluster", settings.cluster] if settings.cluster else ["project", str(project)]
     # Containers can share a directory without sharing their loopback interface.

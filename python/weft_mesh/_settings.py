@@ -31,10 +31,8 @@ _DURATION_MAX_S = 36_500 * 86_400
 # Whitespace, and the invisible characters that pasted text carries.
 _PADDING = " \t\r\n\xa0\u200b\u200c\u200d\u2060\ufeff"
 
-# The pytest plugin's runtime directory, which overrides every setting that selects a mesh. The
-# variable passes it to child processes. It is read once, because tests may clear the environment.
-TEST_DIRECTORY_VARIABLE = "_WEFT_TEST_DIRECTORY"
-test_directory = os.environ.get(TEST_DIRECTORY_VARIABLE)
+# Begins the name of each runtime directory that the pytest plugin creates.
+TEST_PREFIX = "weft-pytest-"
 
 
 @dataclass(frozen=True)
@@ -54,6 +52,11 @@ class Settings:
     def is_networked(self) -> bool:
         """Whether the mesh can include other hosts."""
         return bool(self.seed or self.key or self.bind or self.advertise)
+
+    @property
+    def is_test(self) -> bool:
+        """Whether the runtime directory belongs to one test process and its children."""
+        return self.runtime_dir is not None and self.runtime_dir.name.startswith(TEST_PREFIX)
 
 
 def read(arguments: Mapping[str, object]) -> Settings:
@@ -77,14 +80,6 @@ def read(arguments: Mapping[str, object]) -> Settings:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             raise kind(f"invalid {source}: {error}") from None
     return Settings(**values)
-
-
-def effective(arguments: Mapping[str, object]) -> Settings:
-    """Like `read`, but under pytest it selects the mesh of the test process."""
-    settings = read(arguments)
-    if test_directory:
-        return Settings("pytest", horizon=settings.horizon, runtime_dir=Path(test_directory))
-    return settings
 
 
 def is_caching(arguments: Mapping[str, object]) -> bool:
