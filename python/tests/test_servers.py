@@ -168,15 +168,12 @@ def test_exit_after_first_invalidation_loses_none(start, observer, tmp_path):
 
 def test_uwsgi_exit_hooks_can_invalidate(observer, tmp_path):
     # uWSGI runs Python's hooks after the C library has destroyed the thread's local variables.
-    with uwsgi(tmp_path) as server:
+    with uwsgi(tmp_path, "--exit-on-reload") as server:
         observer.write_through(server, "write_at_exit")
         # After SIGTERM, it skips the hooks of a worker that has not quite finished its request.
         server.process.send_signal(signal.SIGHUP)
-        observer.check()
-        # The master cannot stop normally until it has restarted.
-        eventually(
-            lambda: (tmp_path / "server.log").read_text().count("spawned uWSGI worker"), 2 * WORKERS
-        )
+        server.process.wait(TIMEOUT_S)
+    observer.check()
 
 
 def test_checker_detects_workers_in_separate_meshes(tmp_path):

@@ -34,7 +34,7 @@ UWSGI_FLAGS = [
     "--disable-logging",
     "--min-worker-lifetime=1",
     # A worker misses the signal to stop if it arrives while that worker starts.
-    "--reload-mercy=15",
+    "--worker-reload-mercy=30",
 ]
 
 
