@@ -77,14 +77,15 @@ def test_fixture_warns_of_a_configured_seed(tmp_path):
     assert "empties only this one's caches" in run(PYTEST, cwd=tmp_path).stdout
 
 
-def test_external_server_is_reached_if_named_and_explained_otherwise(tmp_path, monkeypatch):
-    write_suite(tmp_path, SHARED)
+@pytest.mark.parametrize("processes", [0, 1])
+def test_suite_without_the_fixture_keeps_its_mesh(tmp_path, monkeypatch, processes):
+    write_suite(tmp_path, f"{SHARED}\ndef test_fails(): assert False")
     assert weft.ready(TIMEOUT_S)
-    run(PYTEST, cwd=tmp_path)
     monkeypatch.delenv("WEFT_CLUSTER")
-    failed = subprocess.run([*PYTEST, "-q"], cwd=tmp_path, capture_output=True, check=False)
-    assert b"-p no:weft_mesh" in failed.stdout
-    run([*PYTEST, "-p", "no:weft_mesh"], cwd=tmp_path)
+    command = [*PYTEST, f"-n{processes}"]
+    output = subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).stdout
+    assert b"1 failed, 1 passed" in output
+    assert (b"weft_clear" in output) == bool(processes)
 
 
 def test_import_does_not_load_pytest():

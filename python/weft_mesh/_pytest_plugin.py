@@ -1,7 +1,7 @@
-"""Gives each pytest process a mesh of its own, which the processes that it starts inherit.
+"""Gives each process of a suite that uses `weft_clear` its own mesh, shared with its children.
 
-It only changes the environment, so a suite can still choose another mesh. pytest loads this module
-through an entry point.
+pytest loads this module through an entry point, so it must not change other suites, whose tests may
+share a mesh with a server.
 """
 
 import os
@@ -17,39 +17,38 @@ from . import _native, _peer, _settings
 from ._table import Change, tables
 
 _NETWORK_VARIABLES = {"WEFT_SEED", "WEFT_KEY", "WEFT_KEY_FILE", "WEFT_BIND", "WEFT_ADVERTISE"}
-_VARIABLES = {"WEFT_CLUSTER", *_NETWORK_VARIABLES}
+# The attribute that marks a configuration whose process has its own mesh.
+_IS_ISOLATED = "_weft_mesh_is_isolated"
 _NOTICE = (
-    "this test process has its own mesh, shared with children that inherit its environment; to "
-    "share one with another server, run pytest with `-p no:weft_mesh`"
+    "the processes of xdist can share a mesh, and then invalidate each other's entries; use "
+    "the fixture `weft_clear` to give each its own"
 )
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: "pytest.Config") -> None:
     """Switches meshes before conftest.py or Django's settings can use a cache."""
-    # A suite whose environment names a mesh may be meant to reach a server in it.
-    if "PYTEST_XDIST_WORKER" in os.environ or not any(map(os.environ.get, _VARIABLES)):
+    if "weft_clear" in early_config.getini("usefixtures"):
         _isolate(early_config)
 
 
-def pytest_collection_finish(session: "pytest.Session") -> None:
-    """Keeps `weft_clear` away from the mesh that the environment names."""
-    clears = any("weft_clear" in getattr(item, "fixturenames", ()) for item in session.items)
-    if clears and any(map(os.environ.get, _VARIABLES)):
-        _isolate(session.config)
+def pytest_itemcollected(item: "pytest.Item") -> None:
+    """Switches meshes before any fixture can start a child process."""
+    if "weft_clear" in getattr(item, "fixturenames", ()):
+        _isolate(item.config)
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport() -> Generator[None, Any, None]:
-    """Adds a notice to each failure that the isolation could have caused."""
+    """Adds a notice to each failure that another test process could have caused."""
     report = (yield).get_result()
-    peer = _native.running_peer() if report.failed else None
-    if peer and peer.state.detector.settings.is_test:
+    peer = _native.running_peer() if report.failed and "PYTEST_XDIST_WORKER" in os.environ else None
+    if peer and not peer.state.detector.settings.is_test:
         report.sections.append(("weft_mesh", _NOTICE))
 
 
 @pytest.fixture
-def weft_clear() -> Callable[[], None]:
+def weft_clear(pytestconfig: "pytest.Config") -> Callable[[], None]:
     """Empties this process's caches before the test, also in its children. Call it to repeat."""
 
     def clear() -> None:
@@ -65,11 +64,16 @@ def weft_clear() -> Callable[[], None]:
             Change(table).publish()
         _peer.flush()
 
+    # Collection does not see a call of `getfixturevalue`.
+    _isolate(pytestconfig)
     clear()
     return clear
 
 
 def _isolate(config: "pytest.Config") -> None:
+    if hasattr(config, _IS_ISOLATED):
+        return
+    setattr(config, _IS_ISOLATED, True)
     _peer.close()
     directory, patch = tempfile.mkdtemp(prefix=_settings.TEST_PREFIX), pytest.MonkeyPatch()
     patch.setenv("WEFT_RUNTIME_DIR", directory)
