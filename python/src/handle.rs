@@ -91,6 +91,10 @@ impl Handle {
         callback::allocate(py, || self.peer.other_meshes().into_pyobject(py))
     }
 
+    fn unlisted_meshes<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        callback::allocate(py, || self.peer.unlisted_meshes().into_pyobject(py))
+    }
+
     /// Starts the slow part of `leave` in the background, and returns whether it has ended.
     ///
     /// Hits continue until then, so the process stays in the roster.

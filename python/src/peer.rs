@@ -17,7 +17,7 @@ use weft::mesh::{BindError, HorizonPolicy};
 use weft::{Key, Mesh, StartError};
 
 use crate::process::{Level, log};
-use crate::register::Register;
+use crate::register::{Register, Relative};
 use crate::roster::{Roster, Sibling, Stage};
 use crate::{MeshError, raw, seeds};
 
@@ -126,14 +126,22 @@ impl Peer {
     /// Returns the mesh and ID of each process of this application that is in another mesh.
     pub(crate) fn other_meshes(&self) -> Vec<(String, i32)> {
         let entry = lock(&self.entry);
-        let relatives: Vec<_> =
-            lock(&self.registers).iter().flat_map(|it| it.relatives(&entry)).collect();
+        self.apart(|register| register.relatives(&entry))
+    }
+
+    /// Returns the other meshes of this user whose application is unknown, and a process of each.
+    pub(crate) fn unlisted_meshes(&self) -> Vec<(String, i32)> {
+        self.apart(|register| register.unlisted(&self.plan.roster, &self.plan.local_key_file))
+    }
+
+    fn apart(&self, find: impl Fn(&Register) -> Vec<Relative>) -> Vec<(String, i32)> {
+        let relatives: Vec<_> = lock(&self.registers).iter().flat_map(find).collect();
         if relatives.is_empty() || !(self.is_ready() || self.plan.seeds.is_empty()) {
             return Vec::new();
         }
         let members = self.mesh.members();
-        let is_member = |prefix: &str| members.iter().any(|it| it.name.starts_with(prefix));
-        let apart = relatives.into_iter().filter(|it| !is_member(&it.name_prefix));
+        let is_member = |part: &str| members.iter().any(|it| it.name.contains(part));
+        let apart = relatives.into_iter().filter(|it| !is_member(&it.name_part));
         apart.map(|it| (it.description, it.pid)).collect()
     }
 

@@ -11,29 +11,33 @@
 use std::fs::{File, OpenOptions, Permissions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use crate::raw;
+use crate::{raw, roster};
 
 /// Further processes of one user are not listed, but can still read the register.
 const SLOTS_MAX: u32 = 4_096;
 const SLOT_BYTES: u32 = 1_024;
 /// Each invalidation reads the register, this many slots at a time.
 const SLOTS_PER_READ: usize = 8;
+/// The directories that are searched for unlisted processes. Each deployment can leave one behind.
+const DIRECTORIES_MAX: usize = 1_024;
 
 /// An open register. This process's slot is free again when this is dropped.
 pub(crate) struct Register {
     file: File,
+    path: PathBuf,
     offset: Option<u32>,
     is_own: bool,
     /// The user, if the register is public.
     public_owner: Option<u32>,
 }
 
-/// A process of the same application that meets its siblings in another directory.
+/// A process that may be of the same application, but meets its siblings in another directory.
 pub(crate) struct Relative {
     pub(crate) pid: i32,
-    pub(crate) name_prefix: String,
+    /// Text that is in the names of that directory's peers.
+    pub(crate) name_part: String,
     pub(crate) description: String,
 }
 
@@ -65,7 +69,8 @@ impl Register {
         }
         let mut offsets = (0..if is_own { SLOTS_MAX } else { 0 }).map(|slot| slot * SLOT_BYTES);
         let offset = offsets.find(|&offset| raw::try_lock(&file, offset).unwrap_or(false));
-        Ok(Self { file, offset, is_own, public_owner: is_public.then_some(metadata.uid()) })
+        let public_owner = is_public.then_some(metadata.uid());
+        Ok(Self { file, path: path.to_owned(), offset, is_own, public_owner })
     }
 
     /// Lists this process. A description that is too long is truncated.
@@ -99,6 +104,32 @@ impl Register {
         found
     }
 
+    /// Returns a process without a slot from each other mesh in the register's directory. Version
+    /// 0.1.1 takes no slot, and a register that is deleted loses its processes.
+    pub(crate) fn unlisted(&self, own_roster: &Path, own_key: &Path) -> Vec<Relative> {
+        let Ok(own) = own_roster.metadata() else { return Vec::new() };
+        let search = |directory: PathBuf| {
+            let path = directory.join(own_roster.file_name()?);
+            // Closing its own roster would release this process's locks.
+            path.metadata().ok().filter(|it| (it.dev(), it.ino()) != (own.dev(), own.ino()))?;
+            let pid = roster::first_caching(&path).filter(|&pid| !self.has_slot(pid))?;
+            // A process leaves the roster before the register.
+            roster::first_caching(&path).filter(|&still| still == pid)?;
+            let key = std::fs::read_to_string(directory.join(own_key.file_name()?)).ok()?;
+            // See `name_prefix` in `weft_mesh/_rendezvous.py`.
+            let name_part = format!("-py-{:.6}-", roster::digest(key.trim().as_bytes()));
+            Some(Relative { pid, name_part, description: directory.display().to_string() })
+        };
+        let parent = self.path.parent().filter(|_| self.public_owner.is_none());
+        let entries = parent.and_then(|it| it.read_dir().ok()).into_iter().flatten().flatten();
+        entries.take(DIRECTORIES_MAX).filter_map(|it| search(it.path())).collect()
+    }
+
+    fn has_slot(&self, pid: i32) -> bool {
+        (0..SLOTS_MAX)
+            .any(|slot| raw::lock_holder(&self.file, slot * SLOT_BYTES).ok().flatten() == Some(pid))
+    }
+
     fn relative(&self, own: &Entry<'_>, slot: &[u8], offset: u32) -> Option<Relative> {
         if slot.starts_with(own.directory.as_bytes()) {
             return None;
@@ -111,7 +142,7 @@ impl Register {
         self.file.read_exact_at(&mut current, offset.into()).ok()?;
         (current == slot).then(|| Relative {
             pid,
-            name_prefix: other.name_prefix.to_owned(),
+            name_part: other.name_prefix.to_owned(),
             description: match self.public_owner {
                 Some(user) => format!("that of the user with ID {user}"),
                 None => other.description.trim_end().replace(char::is_control, "?"),

@@ -278,3 +278,12 @@ def test_bad_arguments_raise_inside_the_transaction(cache, name):
             with pytest.raises(error, match=message):
                 invalidate_on_commit(target, *args, **kwargs)
         assert name(1) is cache.get(1)
+
+
+def test_transaction_that_begins_with_raw_sql_is_reported(name, caplog):
+    with transaction.atomic():
+        name(1)
+    assert not caplog.text
+    with connection.cursor() as cursor:
+        cursor.execute("BEGIN")
+    assert "raw SQL" in caplog.text

@@ -98,8 +98,8 @@ def test_transaction_without_writes_fills_and_hits(client, isolation):
 @each_isolation
 @pytest.mark.parametrize("ending", ["release", "undo", "fail"])
 def test_uncommitted_write_is_visible_only_to_its_writer(client, database, isolation, ending):
-    # The SQLAlchemy services write odd and even values in different ways.
-    for value in (1, 2):
+    # The services write these values in different ways.
+    for value in (1, 2, 3):
         keys, gate = [client.new_key(), client.new_key()], client.new_gate()
         client.fill(keys[:1])
         reads = [("read", key) for key in keys]

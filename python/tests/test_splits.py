@@ -25,8 +25,10 @@ def start(tmp_path, monkeypatch):
     monkeypatch.setenv("DEFAULT_BASE", os.environ["WEFT_RUNTIME_DIR"])
     with contextlib.ExitStack() as stack:
 
-        def start(project="shop", before="", **variables):
-            source = f"{PRELUDE}{before}\n{APP}"
+        def start(project="shop", before="", module=None, **variables):
+            # Unless a test names the module, only paths and settings can relate two projects.
+            source = f"{PRELUDE}__name__ = {module or project!r}\n{before}\n{APP}"
+            variables.setdefault("PYTEST_CURRENT_TEST", "")
             process = stack.enter_context(worker(tmp_path / project, source, **variables))
             assert process("weft.ready(60)")
             return process
@@ -84,6 +86,41 @@ def test_moved_link_is_reported_to_both_releases(start, tmp_path, link):
 def test_release_that_is_not_current_yet_is_reported(start, tmp_path):
     (tmp_path / "current").symlink_to("releases/1")
     assert_split(start("releases/1"), start("releases/2"))
+
+
+def test_copy_in_an_unrelated_directory_is_reported(start):
+    assert_split(start("blue", module="shop.caches"), start("green", module="shop.caches"))
+
+
+def test_different_keys_are_reported(start):
+    assert_split(start(**networked()), start(**networked() | {"WEFT_KEY": "cd" * 32}))
+
+
+@pytest.mark.parametrize("test", ["", "test_shop"])
+def test_different_runtime_directories_are_reported_outside_tests(start, tmp_path_factory, test):
+    first, second = (
+        start(WEFT_RUNTIME_DIR=tmp_path_factory.mktemp("run"), PYTEST_CURRENT_TEST=test)
+        for _ in range(2)
+    )
+    assert len(warnings(first)) == len(warnings(second)) == (not test)
+
+
+def test_deleted_register_conceals_no_split(start):
+    service = start(WEFT_CLUSTER="shop")
+    Path(os.environ["WEFT_RUNTIME_DIR"], f"weft-{os.geteuid()}/meshes-v1").unlink()
+    assert_split(start(), service)
+
+
+def test_released_worker_is_reported_only_in_another_mesh(start):
+    # Version 0.1.1 has the same roster, and no register.
+    released = start(before="weft._rendezvous._registers = lambda _: ()", WEFT_CLUSTER="shop")
+    sibling = start(WEFT_CLUSTER="shop")
+    assert warnings(sibling) == []
+    sibling.exit()
+    (cron := start())("users.invalidate(1)")
+    assert f"process {released.process.pid} " in cron.log()
+    released.process.kill(), released.process.wait()
+    assert warnings(cron) == []
 
 
 def test_separate_applications_are_not_reported(start, tmp_path):

@@ -7,6 +7,7 @@ import gc
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 from sqlalchemy import create_engine, event, select, update
@@ -113,6 +114,32 @@ def test_row_that_a_session_holds_is_not_stored(cache, engine, other, how, has_c
             "argument": lambda: cache.cached(key="1")(lambda user: user.name)(held),
         }
         assert (read[how](), cache.get(1)) == ("old", None)
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+@pytest.mark.parametrize("how", ["row", "thread"])
+def test_session_of_another_context_counts_beside_a_new_one(cache, engine, other, how, is_changed):
+    def dependency():
+        session = Session(engine)
+        return SimpleNamespace(db=session), [session.get(User, 1)]
+
+    def through_thread():
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(repository.db.get, User, 1).result().__dict__["name"]
+
+    def load(read):
+        with Session(engine) as own:
+            own.scalar(select(1))
+        return read()
+
+    repository, rows = contextvars.Context().run(dependency)
+    with repository.db:
+        setattr(rows[0], "name", "mine") if is_changed else other(writes=True)
+        cache.invalidate("id")
+        assert cache.get_or_load("id", lambda: rows[0].id) == cache.get("id") == 1
+        read = through_thread if how == "thread" else lambda: rows[0].name
+        assert cache.get_or_load(1, lambda: load(read)) == ("mine" if is_changed else "old")
+    assert cache.get(1) is None
 
 
 def test_change_that_is_not_flushed_is_not_stored(cache, engine):

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 import weft_mesh as weft
 from support import TIMEOUT_S, eventually
 from weft_mesh import _transactions
-from weft_mesh._orm.sql import may_write
+from weft_mesh._orm.sql import calls_routine, may_write
 
 
 def elsewhere(function, *args, **kwargs):
@@ -180,10 +180,26 @@ def test_statement_that_may_write(statement):
     assert may_write(statement)
 
 
+@pytest.mark.parametrize(
+    ("statement", "expected"),
+    [
+        ("SELECT rename(1)", True),
+        ('select * from shop."Rename it" /* a */ (1)', True),
+        ("SELECT shop.count(id) FROM t", True),
+        ("SELECT COUNT(*), 1+MAX(rename\n(id)) FROM t", True),
+        ("SELECT COUNT(*) FROM (SELECT 1) t WHERE (a IN (1) AND NOT (lower(b) = 'f(1)'))", False),
+    ],
+)
+def test_statement_that_calls_a_routine(statement, expected):
+    assert calls_routine(statement) == expected
+
+
 @seed(1)
 @settings(database=None, deadline=None)
 @given(st.binary().map(lambda it: it.decode("latin-1")), st.text("'\"/*-;( \nselct"))
 def test_statement_with_arbitrary_text(text, syntax):
     literal = (text + syntax).replace("\\", "").replace("'", "''")
     assert not may_write(f"SELECT '{literal}'")
+    assert not calls_routine(f"SELECT '{literal}'")
+    assert calls_routine(f"SELECT '{literal}', rename({syntax}")
     assert may_write(f"SELECT '{literal}'; DELETE FROM t {syntax}")

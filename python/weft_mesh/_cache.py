@@ -75,7 +75,7 @@ class Cache:
         grace: Duration | None = None,
     ) -> None:
         options = options_of(capacity, ttl, max_staleness, copy, repeat_after, grace)
-        self._table = table_of(name, options, _project.of_caller())
+        self._table = table_of(name, options, _project.of_caller(), _project.caller_module())
         self.name = name
 
     @overload
@@ -223,7 +223,7 @@ def change_of(
             return Change(target._table, tag=tag_text(kwargs["tag"]))
         raise TypeError(f"give either keys or tag=... to invalidate in {target!r}")
     if isinstance(getattr(target, "__func__", target), Cached):
-        return Change(target._table, [target.key(*args, **kwargs)])
+        return target._change(target.key(*args, **kwargs))
     raise TypeError(f"expected a cached function or a Cache, not {target!r}")
 
 
@@ -257,13 +257,13 @@ def options_of(
     )
 
 
-def table_of(name: str, options: Options, project: Path) -> Table:
-    """Returns this process's table of that name, and creates it if necessary."""
+def table_of(name: str, options: Options, project: Path, module: str) -> Table:
+    """Returns this process's table of that name, and creates it for `module` if necessary."""
     try:
         _settings.name(name)
     except (TypeError, ValueError) as error:
         raise type(error)(f"invalid cache name: {error}") from None
-    _peer.add_project(project)
+    _peer.add_project(project, f"{module} {name}")
     table = tables.setdefault(name, Table(name, options, _transactions.has_written))
     _orm.install()
     for setting, value in options._asdict().items():

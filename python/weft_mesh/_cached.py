@@ -11,6 +11,7 @@ from . import _native, _orm, _signatures, _templates, _transactions
 from ._blocks import Block
 from ._keys import TAGS_MAX, Key, check_key
 from ._loads import Miss
+from ._nesting import Producer
 from ._table import Change, Table, sequence, warn_once
 from ._templates import Template
 from ._values import MISSING
@@ -39,6 +40,7 @@ class Cached(_native.Function, Generic[P, R]):
     __qualname__: str
     __wrapped__: Callable[P, R]
     _table: Table
+    _producer: Producer
     _ttl: float | None
     _is_async: bool
     _signature: _signatures.Signature
@@ -89,6 +91,7 @@ class Cached(_native.Function, Generic[P, R]):
         self._used = [it for it in signature.parameters if it in used]
         first = next(iter(signature.parameters), None)
         self._receiver = first if callable(key) or first in used else None
+        self._producer = table.producers.add(name, function, template, tag_templates)
         self._join_class(name)
         _orm.install()
         return self
@@ -131,24 +134,27 @@ class Cached(_native.Function, Generic[P, R]):
 
     def invalidate(self, /, *args: object, **kwargs: object) -> None:
         """Removes the result for these arguments in every process. See `Cache.invalidate`."""
-        _transactions.invalidate(Change(self._table, [self.key(*args, **kwargs)]))
+        _transactions.invalidate(self._change(self.key(*args, **kwargs)))
 
     async def invalidate_async(self, /, *args: object, **kwargs: object) -> None:
         """Like `invalidate`, without blocking the event loop."""
-        await _transactions.invalidate_async(Change(self._table, [self.key(*args, **kwargs)]))
+        await _transactions.invalidate_async(self._change(self.key(*args, **kwargs)))
 
     def changing(self, /, *args: object, **kwargs: object) -> Block:
         """Invalidates the result for these arguments around a block. See `Cache.changing`."""
-        return Block(Change(self._table, [self.key(*args, **kwargs)]))
+        return Block(self._change(self.key(*args, **kwargs)))
 
-    def __set_name__(self, _owner: type, _name: str) -> None:
-        self._awaits_class = False
+    def __set_name__(self, owner: type, _name: str) -> None:
+        self._awaits_class, self._producer.roots = False, (self.__wrapped__, owner)
 
     def __repr__(self) -> str:
         return f"<cached {getattr(self, '__qualname__', self.__wrapped__)}>"
 
     def __reduce__(self) -> str:
         return self.__qualname__
+
+    def _change(self, key: str) -> Change:
+        return Change(self._table, [key], producer=self._producer)
 
     def _load(
         self,
@@ -219,7 +225,8 @@ class Cached(_native.Function, Generic[P, R]):
                 f"{self!r} has too many tags to match those that an f-string spells differently; "
                 f"use at most {TAGS_MAX // 2}"
             )
-        return Miss(self._table, key, owner, tags[:TAGS_MAX], self._ttl, (*args, *kwargs.values()))
+        arguments = (*args, *kwargs.values())
+        return Miss(self._table, key, owner, tags[:TAGS_MAX], self._ttl, arguments, self._producer)
 
     def _method_attribute(self, instance: object, name: str) -> Any:
         """Called by the base class for an attribute of a bound method."""

@@ -7,6 +7,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from . import _native
+from ._nesting import Producer
 from ._table import Table
 from ._transactions import Reads
 from ._values import MISSING
@@ -33,10 +34,11 @@ class Flight:
         owner: int,
         arrival: int,
         arguments: Iterable[object],
+        producer: Producer,
     ) -> None:
         self.table, self.flights, self.arrival = table, flights, arrival
         self._reservation = table.store.reserve(key)
-        self.reads = Reads(arguments)
+        self.reads = Reads(arguments, producer)
         self.slot = (key, owner, self.reads.has_connection())
         self.thread = threading.get_ident()
         self.enclosing = _enclosing.get()

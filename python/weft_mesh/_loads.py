@@ -11,10 +11,10 @@ The result or error of a load in an older transaction reaches others only throug
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any
 
-from . import _native, _orm, _transactions
+from . import _native, _nesting, _orm, _transactions
 from ._flights import Flight
 from ._keys import check_key
-from ._orm.drivers import check_arguments
+from ._orm import drivers
 from ._peer import logger
 from ._table import Table, sequence
 from ._values import MISSING, encode
@@ -40,14 +40,15 @@ class Miss:
         tags: Sequence[str],
         ttl: float | None = None,
         arguments: Iterable[object] = (),
+        producer: _nesting.Producer | None = None,
     ) -> None:
         self._table, self._key, self._owner, self._tags = table, check_key(key), owner, tags
         self._ttl, self._arguments, self._arrival = ttl, arguments, next(sequence)
-        _orm.install()
-        check_arguments(arguments)
+        self._producer = producer or table.producers.loader(key)
 
     def load(self, loader: Callable[[], Any]) -> Any:
         """Returns the result of this caller's load, or of one that it can share."""
+        self._begin(loader)
         try:
             while mine := self._new_flight():
                 with mine:
@@ -66,6 +67,7 @@ class Miss:
 
     async def load_async(self, loader: Callable[[], Awaitable[Any]]) -> Any:
         """Like `load`. If the loading task is cancelled, the newest waiting one takes over."""
+        self._begin(loader)
         try:
             while mine := self._new_flight():
                 with mine:
@@ -82,13 +84,29 @@ class Miss:
             return found
         return self._checked(await loader())
 
+    def _begin(self, loader: object) -> None:
+        """Finds the load's sessions and connections, and the load that has called it."""
+        _orm.install()
+        self._arguments = drivers.sources(id(self._producer), loader, self._arguments)
+        if enclosing := _transactions.current_reads():
+            enclosing.producer.callees[self._producer] = None
+        _nesting.report()
+
     def _new_flight(self) -> Flight | None:
         """Returns None if the caller must not use the cache."""
         flights = self._table.open(self._key)
         if flights is None or _transactions.has_written():
             _transactions.count_bypass()
             return None
-        return Flight(self._table, flights, self._key, self._owner, self._arrival, self._arguments)
+        return Flight(
+            self._table,
+            flights,
+            self._key,
+            self._owner,
+            self._arrival,
+            self._arguments,
+            self._producer,
+        )
 
     def _board(self, mine: Flight, *, is_async: bool) -> Flight:
         """Returns the flight to wait for, or `mine` if the caller must run the loader."""

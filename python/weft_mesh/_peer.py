@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from . import _delivery, _native, _project, _rendezvous, _settings, _splits, _waits
+from . import _delivery, _native, _nesting, _project, _rendezvous, _settings, _splits, _waits
 from ._delivery import PeerState as PeerState
 from ._native import MeshError, Peer, monotonic
 from ._settings import Duration
@@ -51,6 +51,8 @@ class _Application:
     # The first project selects the mesh.
     projects: list[Path] = field(default_factory=list)
     aliases: dict[Path, list[Path]] = field(default_factory=dict)
+    # For each project, the module and name of its caches, which are the same in a copy of it.
+    caches: dict[Path, set[str]] = field(default_factory=dict)
     # Whether a library joined before any cache existed. The first cache then replaces the project.
     is_project_guessed: bool = False
     is_caching: bool = True
@@ -148,7 +150,9 @@ def status() -> Status:
         return Status(peer)
     _waits.run(_waits.finish(peer.refresh()))
     fields = peer.status()
-    fields["warnings"] += [warning for _, warning in peer.state.detector.warnings(peer)]
+    fields["warnings"] += [
+        warning for _, warning in peer.state.detector.warnings(peer, is_fresh=True)
+    ]
     fields["warnings"] += _several_projects(peer)
     return Status(peer.problem if is_caching else _TURNED_OFF, **fields)
 
@@ -158,6 +162,7 @@ def close() -> None:
 
     This happens by itself at exit. Call it in a process that must fork without threads.
     """
+    _nesting.report(is_final=True)
     if not (peer := _native.running_peer()):
         _waits.run(_closed())
         return
@@ -173,21 +178,25 @@ def close() -> None:
         )
 
 
-def add_project(project: Path) -> None:
+def add_project(project: Path, cache: str | None = None) -> None:
     """Records where a cache was created, and reports bad variables before the first request."""
     settings = current_settings()
     is_guessed, _app.is_project_guessed = _app.is_project_guessed, False
     is_new = project not in _app.projects
-    if not (is_new or is_guessed):
+    caches = _app.caches.setdefault(project, set())
+    if cache and cache not in caches:
+        caches.add(cache)
+    elif not (is_new or is_guessed):
         return
-    _app.aliases[project] = _project.aliases(project)
+    if is_new:
+        _app.aliases[project] = _project.aliases(project)
     _app.projects = [project] if is_guessed else list(dict.fromkeys([*_app.projects, project]))
     if peer := _native.running_peer():
         if is_guessed and is_new and not (settings.cluster or settings.is_networked):
             close()
             start()
         else:
-            _announce(peer)
+            _announce(peer, is_new=is_new or is_guessed)
 
 
 def may_cache() -> bool:
@@ -225,7 +234,7 @@ def start() -> Peer | str:
         return str(error)
     _app.failure = (0, 0.0, "")
     _register_exit_hooks()
-    _announce(peer)
+    _announce(peer, is_new=True)
     if not settings.is_networked:
         logger.info(
             "the caches of %s are coherent on this host only; set WEFT_SEED and WEFT_KEY_FILE if "
@@ -296,13 +305,15 @@ def _closed() -> Wait[None]:
             _app.closing = None
 
 
-def _announce(peer: Peer) -> None:
-    """Tells the host's other meshes which projects this process has."""
+def _announce(peer: Peer, *, is_new: bool) -> None:
+    """Lists this process's projects and caches for the host's other meshes."""
     projects = [] if _app.is_project_guessed else _app.projects
     # Unrelated applications can use the cache of one installed library.
     own = [it for at, it in enumerate(projects) if at == 0 or not _project.is_installed(it)]
-    peer.describe(peer.state.detector.entry(path for it in own for path in (it, *_app.aliases[it])))
-    for warning in _several_projects(peer):
+    paths = [path for it in own for path in (it, *_app.aliases[it])]
+    caches = [cache for it in own for cache in sorted(_app.caches[it])]
+    peer.describe(peer.state.detector.entry(paths, caches))
+    for warning in _several_projects(peer) if is_new else ():
         logger.warning("%s", warning)
 
 

@@ -27,6 +27,13 @@ def of_caller() -> Path:
     return of_file(_caller_file()[0])
 
 
+def caller_module() -> str:
+    """Returns the name of that caller's module, as another process would import it."""
+    variables = frame.f_globals if (frame := _caller_frame()) else {}
+    name = getattr(variables.get("__spec__"), "name", None) or str(variables.get("__name__"))
+    return Path(str(variables.get("__file__"))).stem if name.endswith("_main__") else name
+
+
 def is_caller_application() -> bool:
     """Returns whether that caller is certainly the application, and not a library."""
     file, is_direct = _caller_file()
@@ -77,11 +84,16 @@ def enclosing(directory: Path) -> Path:
     return next((path for path in ancestors if not _has(path, "__init__.py")), directory)
 
 
-def _caller_file() -> tuple[str | None, bool]:
-    """Returns the source file, and whether it is the caller's instead of the main script's."""
+def _caller_frame() -> FrameType | None:
     frame: FrameType | None = sys._getframe()
     while frame and str(frame.f_globals.get("__name__")).partition(".")[0] == __package__:
         frame = frame.f_back
+    return frame
+
+
+def _caller_file() -> tuple[str | None, bool]:
+    """Returns the source file, and whether it is the caller's instead of the main script's."""
+    frame = _caller_frame()
     if frame and not _is_standard(file := frame.f_globals.get("__file__")):
         return file, True
     file = getattr(sys.modules.get("__main__"), "__file__", None)

@@ -13,6 +13,9 @@ from ._settings import Settings
 
 # Leaves more than half of an entry for its description.
 _IDENTITIES_MAX = 16
+# The search for unlisted processes reads every roster of the user, so invalidations rarely run it.
+_SEARCH_INTERVAL_S = 5.0
+_REMEDY = "run both with the same user, network namespace, WEFT_CLUSTER and other WEFT_ settings"
 _CONTAINER_FILES = ("/.dockerenv", "/run/.containerenv")
 _CONTAINER_VARIABLES = (
     "container",
@@ -32,7 +35,7 @@ class Detector:
     """Compares one peer's mesh with the others on its host."""
 
     def __init__(self, settings: Settings, plan: Plan, project: Path) -> None:
-        self.settings, self._plan = settings, plan
+        self.settings, self._plan, self._next_search_at = settings, plan, 0.0
         self._description = _describe(settings, plan, project)
         self._is_unseeded_container = not (
             settings.seed or settings.bind or settings.runtime_dir
@@ -41,28 +44,39 @@ class Detector:
             or any(map(os.environ.get, _CONTAINER_VARIABLES))
         )
 
-    def entry(self, paths: Iterable[Path]) -> str:
-        """Returns the register's entry for a process whose projects have these paths."""
+    def entry(self, paths: Iterable[Path], caches: Iterable[str]) -> str:
+        """Returns the register's entry for a process whose projects have these paths and caches."""
         settings = self.settings
         named = [f"cluster {os.geteuid()} {settings.cluster}"] if settings.cluster else []
-        choices = (settings.cluster, settings.runtime_dir, "".join(settings.key[:1]))
+        copies = [f"cache {os.geteuid()} {cache}" for cache in caches]
+        # Only tests separate their meshes by directory on purpose.
+        choices = (settings.cluster, os.environ.get("PYTEST_CURRENT_TEST") and settings.runtime_dir)
         lines = [
             _digest(Path(self._plan.roster).parent.resolve()),
             self._plan.name_prefix,
-            " ".join(map(_digest, [*named, *paths][:_IDENTITIES_MAX])),
+            " ".join(map(_digest, [*named, *paths, *copies][:_IDENTITIES_MAX])),
             " ".join(_digest(choice) if choice else "-" for choice in choices),
             self._description,
         ]
         return "\n".join(lines)
 
-    def warnings(self, peer: _native.Peer) -> Iterator[tuple[str, str]]:
+    def warnings(self, peer: _native.Peer, *, is_fresh: bool = False) -> Iterator[tuple[str, str]]:
         """Yields the cause and text of each warning. A cause outlasts the process that is named."""
         for mesh, pid in dict(peer.other_meshes()).items():
             warning = (
                 f"process {pid} of this application is in another mesh ({mesh}), so it misses the "
-                f"invalidations of this one ({self._description}); run both with the same user, "
-                "network namespace, WEFT_CLUSTER and other WEFT_ settings, or give each its own "
+                f"invalidations of this one ({self._description}); {_REMEDY}, or give each its own "
                 "WEFT_CLUSTER if they share no data"
+            )
+            yield mesh, warning
+        is_due = (now := _native.monotonic()) >= self._next_search_at
+        if is_due and not (is_fresh or peer.problem):
+            self._next_search_at = now + _SEARCH_INTERVAL_S
+        for mesh, pid in peer.unlisted_meshes() if is_due or is_fresh else ():
+            warning = (
+                f"process {pid} is in another mesh (at {mesh}), and its application is unknown, as "
+                f"with version 0.1.1; if it needs this one's invalidations ({self._description}), "
+                f"{_REMEDY}"
             )
             yield mesh, warning
         if self._is_unseeded_container and all(

@@ -2,11 +2,12 @@
 
 import functools
 import itertools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from . import _native, _peer
 from ._native import MeshError, Peer
+from ._nesting import Producer, Producers
 
 if TYPE_CHECKING:
     from ._flights import Flights
@@ -50,6 +51,7 @@ class Table:
         self.store = _native.Store(name, options, is_bypassed, self.decode)
         # For each shape of key template: the template, and the name and file of its function.
         self.functions: dict[tuple[str, ...], tuple[Template, str, str]] = {}
+        self.producers = Producers(name)
         # The monotonic time from which serving an expired value is logged again.
         self.next_warning_at = 0.0
         self._collisions = 0
@@ -97,13 +99,29 @@ class Table:
 class Change:
     """The invalidation of some keys, of a tag, or else of a whole table."""
 
-    __slots__ = ("keys", "number", "published_at", "table", "tag")
+    __slots__ = ("keys", "number", "producer", "published_at", "table", "tag")
 
     def __init__(
-        self, table: Table, keys: Sequence[str] | None = None, tag: str | None = None
+        self,
+        table: Table,
+        keys: Sequence[str] | None = None,
+        tag: str | None = None,
+        producer: Producer | None = None,
     ) -> None:
-        self.table, self.keys, self.tag = table, keys, tag
+        self.table, self.keys, self.tag, self.producer = table, keys, tag, producer
         self.number, self.published_at = next(sequence), 0.0
+
+    def steps(self) -> Iterator[tuple["Change", set[Producer]]]:
+        """Yields each part that is applied on its own, with the producers that it may affect."""
+        producers = self.table.producers
+        if self.producer:
+            yield self, {self.producer}
+        elif self.keys is None:
+            yield self, producers.of_tag(self.tag)
+        else:
+            for key in self.keys:
+                if found := producers.of_key(key):
+                    yield Change(self.table, [key]), found
 
     def publish(self, *, is_in_doubt: bool = False) -> Peer:
         """Applies the invalidation here and queues it for the other processes, without waiting.

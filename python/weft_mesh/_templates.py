@@ -64,14 +64,19 @@ class Template:
         return match is not None and {"None", "True", "False"}.isdisjoint(match.groups())
 
     def resembles(self, key: str) -> bool:
+        """Like `fits`, for a template that has both fields and literal text."""
+        return bool(self.parameters) and any(self.shape) and self.fits(key)
+
+    def fits(self, key: str) -> bool:
         """Returns whether an f-string with this template's text could give the key."""
+        if not self.parameters:
+            return key == self.shape[0]
         rest = key.removeprefix(self.shape[0])
         for literal in self.shape[1:-1]:
             _, found, rest = rest.partition(literal)
             if not found:
                 return False
-        is_framed = key.startswith(self.shape[0]) and rest.endswith(self.shape[-1])
-        return is_framed and bool(self.parameters) and any(self.shape)
+        return key.startswith(self.shape[0]) and rest.endswith(self.shape[-1])
 
 
 def of_all_parameters(signature: Signature) -> str:

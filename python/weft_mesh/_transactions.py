@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 
-from . import _native, _peer
+from . import _native, _nesting, _peer
 from ._native import MeshError, Peer
 from ._snapshots import Snapshot
 from ._table import Change, Table, sequence, warn_once
@@ -36,6 +36,8 @@ _entered: ContextVar[tuple["weakref.ref[Transaction]", ...]] = ContextVar(
     "weft_mesh_transactions", default=()
 )
 _reads: ContextVar["Reads | None"] = ContextVar("weft_mesh_reads", default=None)
+# Returns the state of the load that the caller is running, if any.
+current_reads = _reads.get
 
 
 class Transaction:
@@ -102,10 +104,13 @@ class Transaction:
             raise
 
     def publish(self, *, is_in_doubt: bool = False) -> Peer | None:
-        """Publishes in the application's order, which puts inner caches before outer ones."""
-        peer = None
+        """Publishes in the application's order. The end repeats changes that precede inner ones."""
+        peer, changes = None, sorted(self.pending, key=lambda it: it.number)
+        if changes and not self.is_open:
+            changes += _nesting.repeats([step for it in changes for step in it.steps()])
+            _record(changes)
         try:
-            for change in sorted(self.pending, key=lambda it: it.number):
+            for change in changes:
                 peer = change.publish(is_in_doubt=is_in_doubt)
         except MeshError as error:
             # An exception would skip the application's callbacks, and could not undo the commit.
@@ -116,8 +121,8 @@ class Transaction:
 class Reads:
     """The transactions in which a load reads. Create it after the load's own reservation."""
 
-    def __init__(self, arguments: Iterable[object]) -> None:
-        self._number, self._enclosing = next(sequence), _reads.get()
+    def __init__(self, arguments: Iterable[object], producer: _nesting.Producer) -> None:
+        self.producer, self._number, self._enclosing = producer, next(sequence), _reads.get()
         self._transactions: set[Transaction] = set()
         # The oldest one, if it is older than the load.
         self.snapshot: Snapshot | None = None
@@ -125,6 +130,8 @@ class Reads:
         self.is_stale = False
         # Whether it has been seen to use any transaction.
         self.has_source = False
+        # The latest kinds of ORM objects whose transactions have been added.
+        self.rows: tuple[object, ...] = ()
         self._nearby = _nearby()
         for transaction in entered():
             self.add([transaction], transaction.snapshot)
@@ -240,6 +247,7 @@ def defer(change: Change) -> None:
 def publish(change: Change) -> Peer:
     """Publishes a change now, and again after the caller's uncommitted writes, without waiting."""
     defer(change)
+    _record([change])
     return change.publish()
 
 
@@ -251,6 +259,12 @@ def invalidate(change: Change) -> None:
 async def invalidate_async(change: Change) -> None:
     """Like `invalidate`. Cancelling it abandons only the wait."""
     await _peer.hand_over_async(publish(change))
+
+
+def _record(changes: list[Change]) -> None:
+    """Checks the order of changes, unless the caller is in a transaction that will correct it."""
+    if not any(it.pending for it in entered()):
+        _nesting.record(producers for it in changes for _, producers in it.steps())
 
 
 def _nearby() -> list[Transaction]:

@@ -14,6 +14,7 @@ from django.db.transaction import Atomic, get_connection
 from .. import _peer
 from .._snapshots import Snapshot
 from .._transactions import Transaction
+from . import routines
 from .drivers import report
 from .sql import may_write
 from .wrapping import around
@@ -21,6 +22,8 @@ from .wrapping import around
 # The attribute of a connection that has its transaction, or None. It is absent if the
 # transaction began before these hooks were installed.
 _STATE = "_weft_mesh_transaction"
+# Marks a connection while Django changes its mode, which on SQLite takes a `BEGIN` statement.
+_OWN = "_weft_mesh_is_switching"
 # The methods of drivers that Django passes through, and that can write.
 _BULK_METHODS = frozenset({"copy", "copy_expert", "copy_from", "executescript"})
 _BEGIN = re.compile(r"\s*(begin|start\s+transaction)\b[^;]*;?\s*$", re.IGNORECASE)
@@ -67,24 +70,28 @@ def _end(connection: BaseDatabaseWrapper) -> None:
         _peer.hand_over(peer)
 
 
-def _note(cursor: CursorWrapper, statement: Any = None) -> None:
+def _note(cursor: CursorWrapper, statement: Any = None) -> Any:
+    """Precedes a statement, and returns its text."""
     if transaction := transaction_of(cursor.db):
         # Psycopg also accepts statements that are composed of objects, and reports invalid ones.
         if hasattr(statement, "as_string"):
             with contextlib.suppress(Exception):
                 statement = statement.as_string(cursor.cursor)
         transaction.use(writes=transaction.has_written or may_write(statement))
-    # SQLite's backend begins each atomic block with such a statement.
-    elif isinstance(statement, str) and _BEGIN.match(statement) and cursor.db.vendor != "sqlite":
+    elif isinstance(statement, str) and _BEGIN.match(statement) and _OWN not in vars(cursor.db):
         report("a transaction began with raw SQL instead of `atomic`")
+    return statement
 
 
 @around(CursorWrapper, "execute", "executemany", "callproc")
 def _execute(
     original: Callable[..., Any], cursor: CursorWrapper, /, *args: Any, **kwargs: Any
 ) -> Any:
-    _note(cursor, args[0] if args else kwargs.get("sql"))
-    return original(cursor, *args, **kwargs)
+    statement, db = _note(cursor, args[0] if args else kwargs.get("sql")), cursor.db
+    result = original(cursor, *args, **kwargs)
+    if (transaction := vars(db).get(_STATE)) and not transaction.has_written:
+        routines.check(transaction, str(statement), db.vendor, db.connection)
+    return result
 
 
 @around(CursorWrapper, "__getattr__")
@@ -117,9 +124,11 @@ def _switch(
     original: Callable[..., None], connection: BaseDatabaseWrapper, /, *args: Any, **kwargs: Any
 ) -> None:
     try:
+        vars(connection)[_OWN] = True
         original(connection, *args, **kwargs)
         vars(connection).setdefault(_STATE, None)
     finally:
+        vars(connection).pop(_OWN, None)
         if connection.connection is None or connection.autocommit:
             _end(connection)
 

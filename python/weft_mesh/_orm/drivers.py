@@ -1,30 +1,52 @@
-"""Reports the transactions of database drivers that no hook or block tracks."""
+"""Finds the connections of a loader, and reports their transactions if nothing tracks them."""
 
 import contextlib
+import functools
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from .. import _transactions
+from .. import _native, _references, _transactions
 from .._table import warn_once
 
 # Whether a connection is in a transaction, by the package of its class.
 _PROBES: dict[str, Callable[[Any], object]] = {
+    "aiosqlite": lambda it: it.in_transaction,
     "asyncpg": lambda it: it.is_in_transaction(),
     "psycopg": lambda it: it.info.transaction_status,
     "psycopg2": lambda it: it.info.transaction_status,
+    "pymysql": lambda it: it.server_status & 1 or not it.get_autocommit(),
     "sqlite3": lambda it: it.in_transaction,
 }
+_CLASS_ENDINGS = ("Connection", "ConnectionProxy", "Cursor", "Session", "connection", "cursor")
+# A loader in which this many searches have found nothing is searched only at the interval.
+_FIRST_SEARCHES = 8
+_SEARCH_INTERVAL_S = 1.0
+_MEMO_MAX = 4_096
 
 
-def check_arguments(arguments: Iterable[object]) -> None:
-    """Warns if an argument of a load is a connection with an untracked transaction."""
-    for argument in arguments:
-        package = str(type(argument).__module__).partition(".")[0]
-        if probe := _PROBES.get(package):
-            # The argument may be another object of the driver, or a closed connection.
+class _Searches:
+    """The outcome of the searches in one loader's code."""
+
+    count, next_at, has_found = 0, 0.0, False
+
+
+def sources(identity: int, loader: object, arguments: Iterable[object]) -> list[object]:
+    """Returns a load's arguments, and the other sessions and connections that its code reaches."""
+    found, now = {id(it): it for it in arguments}, _native.monotonic()
+    function = loader.func if isinstance(loader, functools.partial) else loader
+    searches = _searches(identity, id(getattr(function, "__code__", type(function))))
+    if searches.has_found or searches.count < _FIRST_SEARCHES or now >= searches.next_at:
+        searches.count, searches.next_at = searches.count + 1, now + _SEARCH_INTERVAL_S
+        for value in _references.reachable(loader):
+            if id(value) not in found and _package_of(value):
+                found[id(value)], searches.has_found = value, True
+    for value in found.values():
+        if probe := _PROBES.get(package := _package_of(value)):
+            # The connection may be closed, or belong to another thread.
             with contextlib.suppress(Exception):
-                if probe(argument):
-                    report(f"a cached function got a {package} connection in a transaction")
+                if probe(getattr(value, "connection", value)):
+                    report(f"a cached function uses a {package} connection in a transaction")
+    return list(found.values())
 
 
 def report(cause: str) -> None:
@@ -34,3 +56,18 @@ def report(cause: str) -> None:
             f"{cause}, so old or uncommitted rows could be cached; put writes in a `changing` "
             "block and other transactions in `snapshot`, in the thread or task that runs them"
         )
+
+
+@functools.lru_cache(_MEMO_MAX)
+def _searches(_identity: int, _code: int) -> _Searches:
+    return _Searches()
+
+
+def _package_of(value: object) -> str:
+    """Returns the package of a connection, cursor or session, or else an empty string."""
+    for kind in type(value).__mro__:
+        if kind.__name__.endswith(_CLASS_ENDINGS):
+            package = str(kind.__module__).partition(".")[0]
+            if package in _PROBES or package == "sqlalchemy":
+                return package
+    return ""

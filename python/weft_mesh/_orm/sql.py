@@ -12,10 +12,22 @@ _READ = re.compile(
 # of a row lock reads that row and never waits for another caller's load.
 _WRITE_WORDS = ("update", "delete", "merge", "into")
 _WRITE = re.compile(rf"(?<![\w.:])(?:{'|'.join(_WRITE_WORDS)})\b")
+# Keywords, types and common functions that precede a parenthesis, and cannot write.
+_BUILT_IN = frozenset(
+    """abs all and any array array_agg as avg between by case cast ceil char char_length coalesce
+    concat concat_ws convert count current_schema date date_format date_trunc decimal dense_rank
+    distinct else except exists extract filter floor from greatest group group_concat having if
+    ifnull ilike in index intersect join json_agg json_extract json_unquote jsonb_agg lateral least
+    left length like lower match against max min not now nullif numeric on or over rank replace
+    right round row row_number select string_agg substr substring sum then trim union unnest upper
+    using values varchar when where""".split()  # noqa: SIM905
+)
+# A name before a parenthesis, in reversed text. A search forwards would have to try every word.
+_CALL_REVERSED = re.compile(r"\(\s*([\w.$]+)")
 
 
 def may_write(statement: object) -> bool:
-    """Returns whether the statement may change data. It cannot see into a database function."""
+    """Returns whether the statement may change data. See also `calls_routine`."""
     if not isinstance(statement, str):
         return True
     text = statement.lower()
@@ -24,3 +36,15 @@ def may_write(statement: object) -> bool:
         return False
     text = text if "\\'" in text else _QUOTED.sub(" ", text)
     return not all(map(_READ.match, text.split(";"))) or _WRITE.search(text) is not None
+
+
+def calls_routine(statement: str) -> bool:
+    """Returns whether the statement may call a function that the application has defined."""
+    if "(" not in statement:
+        return False
+    text = statement.lower()
+    # This spares most queries the slower step.
+    if "\\'" not in text and any(map(text.__contains__, ("'", "--", "/*"))):
+        text = _QUOTED.sub(lambda it: {"-": " ", "/": " ", "'": "''"}.get(it[0][0], "_"), text)
+    names = _CALL_REVERSED.findall(text.replace('"', "_").replace("`", "_")[::-1])
+    return any(name[::-1] not in _BUILT_IN for name in names)

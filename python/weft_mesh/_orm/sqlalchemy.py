@@ -1,8 +1,8 @@
 """Tracks the transactions of SQLAlchemy's connections and sessions.
 
 A thread or task can have several sessions, and keep them for long. One that has only read therefore
-affects just the loads that use it: by a statement, through its identity map, or by taking it or
-one of its objects as an argument. `Reads.add_nearby` covers loads that use none in these ways.
+affects just the loads that use it: by a statement, through its identity map or objects, or by
+having it in their arguments or variables. `Reads.add_nearby` covers loads that use none of these.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from .. import _peer
 from .._native import Peer
 from .._snapshots import Snapshot
 from .._transactions import Transaction, argument_hooks, nearby_hooks
+from . import routines
 from .drivers import report
 from .sql import may_write
 from .wrapping import around
@@ -178,6 +179,22 @@ def _execute(connection: Connection, _cursor: object, statement: str, *_: object
         state.transaction.use(writes=state.transaction.has_written or may_write(statement))
     if not state.partners:
         remember(connection)
+    _use_partners(state, statement)
+
+
+@event.listens_for(Engine, "after_cursor_execute")
+def _check_routines(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+    state, dialect = state_of(connection), connection.dialect
+    if not state.transaction.has_written and is_in_transaction(connection):
+        # Redshift, for example, presents itself as PostgreSQL 8.
+        is_old = dialect.name == "postgresql" and (dialect.server_version_info or ()) < (10,)
+        driver = connection.connection.dbapi_connection
+        routines.check(state.transaction, statement, "" if is_old else dialect.name, driver)
+        if state.transaction.has_written:
+            _use_partners(state, statement)
+
+
+def _use_partners(state: _State, statement: str) -> None:
     for session in state.partners:
         if state.transaction.has_written:
             transaction_of(session).write()

@@ -4,10 +4,11 @@ from collections.abc import Callable
 from typing import Any
 
 from sqlalchemy import Connection, event
-from sqlalchemy.orm import Session, SessionTransaction, object_session
+from sqlalchemy.orm import InstrumentedAttribute, Session, SessionTransaction, object_session
+from sqlalchemy.orm.attributes import instance_state
 
 from .._snapshots import Snapshot
-from .._transactions import argument_hooks
+from .._transactions import argument_hooks, current_reads
 from .sqlalchemy import (
     begin,
     end,
@@ -20,6 +21,9 @@ from .sqlalchemy import (
     use_session,
 )
 from .wrapping import around
+
+# The combinations of session and class that a load remembers having checked.
+_KINDS_MAX = 8
 
 
 # The transaction may begin in a child task or thread, whose context its parent does not see.
@@ -69,6 +73,28 @@ def _look_up(original: Callable[..., Any], session: Session, /, *args: Any, **kw
     if (found := original(session, *args, **kwargs)) is not None:
         use_session(session, " ".join(_tables_of(found)))
     return found
+
+
+_get_attribute: Callable[..., Any] = InstrumentedAttribute.__get__
+
+
+# A load can reach an object by any route. This runs too often for the extra call in `around`.
+def _read(attribute: Any, row: object, owner: type | None = None) -> Any:
+    if (reads := current_reads()) and row is not None:
+        state = instance_state(row)
+        kind = (state.session_id, owner, state.modified)
+        # A primary key cannot be out of date.
+        if kind not in reads.rows and (session := state.session) and not _is_primary_key(attribute):
+            reads.rows = (kind, *reads.rows[: _KINDS_MAX - 1])
+            use_session(session, " ".join(_tables_of(row)))
+    return _get_attribute(attribute, row, owner)
+
+
+InstrumentedAttribute.__get__ = _read  # type: ignore[assignment, method-assign]
+
+
+def _is_primary_key(attribute: Any) -> bool:
+    return any(it.primary_key for it in getattr(attribute.property, "columns", ()))
 
 
 def _tables_of(row: object) -> list[str]:

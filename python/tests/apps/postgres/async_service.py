@@ -6,7 +6,7 @@ import signal
 from itertools import product
 
 import asyncpg
-from sqlalchemy import select, update
+from sqlalchemy import func, select, update
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from apps.postgres.handler import LOAD_S, Handler, cached, current, disconnect_at, loaded
@@ -48,7 +48,11 @@ class AsyncHandler(Handler):
         return row.value
 
     async def write(self, key, value):
-        if value % 2:
+        if value % 3 == 0:
+            await self.session.flush()
+            (await self.session.execute(select(func.set_item(key.id, value)))).one()
+            self.session.expire_all()
+        elif value % 2:
             (await self.session.get(Item, key.id)).value = value
         else:
             await self.session.execute(update(Item).filter_by(id=key.id).values(value=value))

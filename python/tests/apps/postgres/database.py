@@ -21,6 +21,11 @@ SCHEMA = """
 CREATE TABLE items (id int PRIMARY KEY, value int NOT NULL);
 INSERT INTO items SELECT generate_series(1, 10000), 0;
 
+CREATE FUNCTION set_item(int, int) RETURNS void LANGUAGE sql
+    AS 'UPDATE items SET value = $2 WHERE id = $1';
+
+CREATE FUNCTION same(int) RETURNS int LANGUAGE sql AS 'SELECT $1';
+
 -- The checker's record of committed writes. Row locks put those of each item in commit order.
 CREATE TABLE commits (position serial, id int, value int);
 

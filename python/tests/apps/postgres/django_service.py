@@ -6,7 +6,7 @@ from itertools import product
 
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
-from django.db import models, transaction
+from django.db import connections, models, transaction
 from django.http import HttpResponse
 from django.urls import path
 from psycopg import IsolationLevel
@@ -76,10 +76,15 @@ class DjangoHandler(Handler):
 
     def query(self, key):
         alias = self.alias if key.server == "primary" else "standby"
-        return Item.objects.using(alias).get(id=key.id).value
+        rows = Item.objects.using(alias).annotate(same=models.Func("value", function="same"))
+        return rows.get(id=key.id).same
 
     def write(self, key, value):
-        Item(id=key.id, value=value).save(using=self.alias)
+        if value % 3 == 0:
+            with connections[self.alias].cursor() as cursor:
+                cursor.execute("SELECT set_item(%s, %s)", [key.id, value])
+        else:
+            Item(id=key.id, value=value).save(using=self.alias)
 
     def invalidate(self, *keys):
         for function, key in product((item, page), keys):

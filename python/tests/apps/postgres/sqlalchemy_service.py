@@ -2,7 +2,7 @@
 
 from itertools import product
 
-from sqlalchemy import create_engine, select, update
+from sqlalchemy import create_engine, func, select, update
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from apps.postgres.handler import PORTS, Handler, item, page, serve
@@ -43,13 +43,17 @@ class SessionHandler(Handler):
     def query(self, key):
         if key.server == "standby":
             with STANDBY.connect() as connection:
-                return connection.scalar(select(Item.value).filter_by(id=key.id))
+                return connection.scalar(select(func.same(Item.value)).where(Item.id == key.id))
         self.rows.append(row := self.session.get(Item, key.id))
         return row.value
 
     def write(self, key, value):
+        if value % 3 == 0:
+            self.session.flush()
+            self.session.execute(select(func.set_item(key.id, value))).one()
+            self.session.expire_all()
         # An odd value stays in the session until its next flush.
-        if value % 2:
+        elif value % 2:
             self.session.get(Item, key.id).value = value
         else:
             self.session.execute(update(Item).filter_by(id=key.id).values(value=value))

@@ -1,0 +1,115 @@
+"""A driver's transaction without a block is reported, however the loader reaches it."""
+
+import asyncio
+import contextlib
+import contextvars
+import functools
+import sqlite3
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import aiosqlite
+import pytest
+from django.utils.functional import SimpleLazyObject
+
+import weft_mesh as weft
+
+WARNING = "connection in a transaction"
+DB = None
+LOCAL = threading.local()
+
+
+class Connection(sqlite3.Connection):
+    pass
+
+
+class Repository:
+    __slots__ = ("_db",)
+
+    def __init__(self, db):
+        self._db = db
+
+    @property
+    def link(self):
+        return self._db
+
+    def read(self):
+        return query(self.link)
+
+
+def query(db):
+    return db.execute("SELECT 1").fetchone()
+
+
+def local_db():
+    return LOCAL.db
+
+
+def loaders(db):
+    variable, cursor = contextvars.ContextVar("db", default=db), db.cursor()
+    request = SimpleNamespace(app={"database": db})
+    return {
+        "closure": lambda: query(db),
+        "cursor": lambda: query(cursor),
+        "default": lambda db=db: query(db),
+        "global": lambda: next(query(DB) for _ in "1"),
+        "item": lambda: query(request.app["database"]),
+        "local": lambda: query(local_db()),
+        "method": Repository(db).read,
+        "partial": functools.partial(query, db=db),
+        "variable": lambda: query(variable.get()),
+    }
+
+
+@pytest.fixture
+def db(monkeypatch):
+    connection = sqlite3.connect(":memory:", factory=Connection, check_same_thread=False)
+    monkeypatch.setattr(sys.modules[__name__], "DB", connection)
+    LOCAL.db = connection
+    with contextlib.closing(connection):
+        yield connection
+
+
+@pytest.mark.parametrize(
+    "route",
+    ["closure", "cursor", "default", "global", "item", "local", "method", "partial", "variable"],
+)
+def test_first_load_in_a_transaction_is_reported(cache, db, route, caplog):
+    loader = loaders(db)[route]
+    for key in range(50):
+        cache.get_or_load(key, loader)
+    with weft.snapshot():
+        db.execute("BEGIN")
+        cache.get_or_load("inside", loader)
+    assert not caplog.text
+    cache.get_or_load("outside", loader)
+    assert WARNING in caplog.text
+
+
+def test_thread_outside_the_block_is_reported(cache, db, caplog):
+    read = cache.cached(key="1")(lambda repository: repository.read())
+    with ThreadPoolExecutor(1) as pool, weft.snapshot():
+        db.execute("BEGIN")
+        pool.submit(read, Repository(db)).result()
+    assert WARNING in caplog.text
+
+
+def test_asynchronous_connection_is_reported(cache, caplog):
+    async def main():
+        async with aiosqlite.connect(":memory:") as db:
+            await db.execute("BEGIN")
+            await cache.get_or_load_async(1, lambda: db.execute_fetchall("SELECT 1"))
+
+    asyncio.run(main())
+    assert WARNING in caplog.text
+
+
+def test_search_ignores_unused_connections_and_runs_no_code(cache, db, caplog):
+    evaluated = []
+    request = SimpleNamespace(db=db, user=SimpleLazyObject(lambda: evaluated.append(1)), path="/")
+    request.parent = request
+    db.execute("BEGIN")
+    assert cache.get_or_load(1, lambda: request.parent.path or request.user.name) == "/"
+    assert (caplog.text, evaluated) == ("", [])
