@@ -158,7 +158,7 @@ def test_commit_keeps_the_order_and_announces_old_changes_again(cache, published
         transaction.on_commit(lambda: published.append("callback"))
         invalidate_on_commit(cache, "user")
         invalidate_on_commit(cache, "page")
-    assert published == ["user", "page", "user", "page", "COMMIT", "user", "page", "callback"]
+    assert published == [*["user", "page"] * 2, "COMMIT", *["user", "page"] * 2, "callback"]
 
 
 @pytest.mark.parametrize("is_block", [False, True])

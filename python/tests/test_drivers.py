@@ -93,6 +93,7 @@ def test_thread_outside_the_block_is_reported(cache, db, caplog):
     with ThreadPoolExecutor(1) as pool, weft.snapshot():
         db.execute("BEGIN")
         pool.submit(read, Repository(db)).result()
+    assert read.__qualname__ in caplog.text
     assert WARNING in caplog.text
 
 

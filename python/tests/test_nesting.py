@@ -42,6 +42,8 @@ def test_transaction_leaves_nothing_old_in_any_order(app, order, monkeypatch, ca
     def publish_and_read(change, **options):
         peer = publish(change, **options)
         contextvars.Context().run(app.site, 1)
+        # As in a process that only writes.
+        app.site._producer.callees.clear()
         return peer
 
     monkeypatch.setattr(weft._table.Change, "publish", publish_and_read)
@@ -67,6 +69,14 @@ def test_outer_function_first_is_reported_by_a_process_that_only_writes(app, for
         method(*arguments)
     weft.close()
     assert "page was invalidated before app.<locals>.user" in caplog.text
+
+
+def test_other_keys_do_not_conceal_a_wrong_order(app, caplog):
+    app.user.invalidate(2), app.page.invalidate(2)
+    app.page.invalidate(1), app.user.invalidate(1)
+    app.user.invalidate(3), app.page.invalidate(3)
+    weft.close()
+    assert WARNING in caplog.text
 
 
 def test_outer_loader_first_is_reported_at_a_later_miss(app, caplog, monkeypatch):
@@ -106,8 +116,8 @@ def test_inner_function_first_is_not_reported(app, order, caplog):
     assert not caplog.text
 
 
-def test_transaction_in_the_right_order_publishes_nothing_extra(app, published):
-    app.site(1)
-    with app.user.changing(1):
-        app.page.invalidate(1), app.site.invalidate(1)
-    assert published == ["user:1", "page:1", "site:1"] * 2
+@pytest.mark.parametrize(("keys", "rounds"), [(1, 1), (2, 2), (100, 4)])
+def test_transaction_limits_its_rounds(cache, published, keys, rounds):
+    with cache.changing(*range(keys)):
+        published.clear()
+    assert len(published) == rounds

@@ -99,7 +99,7 @@ def test_transaction_without_writes_fills_and_hits(client, isolation):
 @pytest.mark.parametrize("ending", ["release", "undo", "fail"])
 def test_uncommitted_write_is_visible_only_to_its_writer(client, database, isolation, ending):
     # The services write these values in different ways.
-    for value in (1, 2, 3):
+    for value in (1, 2, 3, 6):
         keys, gate = [client.new_key(), client.new_key()], client.new_gate()
         client.fill(keys[:1])
         reads = [("read", key) for key in keys]

@@ -8,6 +8,7 @@ import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
+from unittest.mock import NonCallableMock
 
 import pytest
 from sqlalchemy import create_engine, event, select, update
@@ -117,7 +118,7 @@ def test_row_that_a_session_holds_is_not_stored(cache, engine, other, how, has_c
 
 
 @pytest.mark.parametrize("is_changed", [False, True])
-@pytest.mark.parametrize("how", ["row", "thread"])
+@pytest.mark.parametrize("how", ["row", "dump", "thread"])
 def test_session_of_another_context_counts_beside_a_new_one(cache, engine, other, how, is_changed):
     def dependency():
         session = Session(engine)
@@ -135,9 +136,12 @@ def test_session_of_another_context_counts_beside_a_new_one(cache, engine, other
     repository, rows = contextvars.Context().run(dependency)
     with repository.db:
         setattr(rows[0], "name", "mine") if is_changed else other(writes=True)
-        cache.invalidate("id")
-        assert cache.get_or_load("id", lambda: rows[0].id) == cache.get("id") == 1
-        read = through_thread if how == "thread" else lambda: rows[0].name
+        hidden = iter(rows)
+        read = {
+            "row": lambda: next(hidden).name,
+            "dump": lambda: vars(rows[0])["name"],
+            "thread": through_thread,
+        }[how]
         assert cache.get_or_load(1, lambda: load(read)) == ("mine" if is_changed else "old")
     assert cache.get(1) is None
 
@@ -258,6 +262,23 @@ def test_cursor_of_the_driver_is_reported(cache, engine, name, caplog):
     assert "hidden from SQLAlchemy" in caplog.text
 
 
+@pytest.mark.parametrize("function", ["hex", "quote", "typeof"])
+def test_stored_function_counts_as_a_write_by_its_declaration(cache, engine, function, caplog):
+    catalog = """
+        ATTACH ':memory:' AS information_schema;
+        CREATE TABLE information_schema.routines (routine_name, routine_type, sql_data_access);
+        INSERT INTO routines VALUES ('Hex', 'FUNCTION', 'CONTAINS SQL');
+        INSERT INTO routines VALUES ('quote', 'FUNCTION', 'READS SQL DATA');
+    """
+    # SQLite stands in for MySQL, whose catalog lists stored functions and no built-in ones.
+    engine.dialect.name = "mysql"
+    with engine.connect() as connection:
+        connection.connection.executescript(catalog)
+        query = f"SELECT `{function}`(1)"
+        cache.get_or_load(1, lambda: connection.exec_driver_sql(query).scalar())
+    assert (cache.get(1) is None) == ("READS SQL DATA" in caplog.text) == (function == "hex")
+
+
 def test_dropped_session_stops_bypassing(cache, engine):
     Session(engine).execute(RENAME)
     gc.collect()
@@ -301,5 +322,6 @@ def test_async_commit_waits_for_a_peer_without_blocking_the_loop(
 def test_results_and_other_arguments_are_refused(cache, engine):
     with Session(engine) as session, pytest.raises(TypeError, match="only once"):
         cache.get_or_load(1, lambda: session.scalars(select(User)))
-    with pytest.raises(TypeError, match="expected an SQLAlchemy session"):
-        invalidate_on_commit(engine, cache, 1)
+    for other in (engine, NonCallableMock(spec=Session)):
+        with pytest.raises(TypeError, match="expected an SQLAlchemy session"):
+            invalidate_on_commit(other, cache, 1)

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 import weft_mesh as weft
 from support import TIMEOUT_S, eventually
 from weft_mesh import _transactions
-from weft_mesh._orm.sql import calls_routine, may_write
+from weft_mesh._orm.sql import may_write, routines_in
 
 
 def elsewhere(function, *args, **kwargs):
@@ -168,6 +168,7 @@ def test_statement_that_reads(statement):
         "/* select */ INSERT INTO t VALUES (1)",
         "WITH a AS (DELETE\nFROM t RETURNING *) SELECT * FROM a",
         "SELECT ';--'; TRUNCATE t",
+        "SELECT $a$'$a$; DELETE FROM t WHERE a = ''",
         "SELECT a INTO u FROM t",
         "SELECT a FROM t FOR UPDATE",
         "CALL rename(1)",
@@ -183,23 +184,24 @@ def test_statement_that_may_write(statement):
 @pytest.mark.parametrize(
     ("statement", "expected"),
     [
-        ("SELECT rename(1)", True),
-        ('select * from shop."Rename it" /* a */ (1)', True),
-        ("SELECT shop.count(id) FROM t", True),
-        ("SELECT COUNT(*), 1+MAX(rename\n(id)) FROM t", True),
-        ("SELECT COUNT(*) FROM (SELECT 1) t WHERE (a IN (1) AND NOT (lower(b) = 'f(1)'))", False),
+        ("SELECT rename(1)", ["rename"]),
+        ('select * from shop."Rename it" /* a */ (1)', ["rename_it"]),
+        ("SELECT shop.count(id) FROM t", ["count"]),
+        ("SELECT COUNT(*), 1+MAX(rename\n(id)) FROM t", ["rename"]),
+        ("SELECT COUNT(*) FROM (SELECT 1) t WHERE (a IN (1) AND NOT (lower(b) = 'f(1)'))", []),
+        ("SELECT $$'$$, `rename`(), ''", ["rename"]),
     ],
 )
 def test_statement_that_calls_a_routine(statement, expected):
-    assert calls_routine(statement) == expected
+    assert routines_in(statement) == expected
 
 
 @seed(1)
 @settings(database=None, deadline=None)
 @given(st.binary().map(lambda it: it.decode("latin-1")), st.text("'\"/*-;( \nselct"))
 def test_statement_with_arbitrary_text(text, syntax):
-    literal = (text + syntax).replace("\\", "").replace("'", "''")
+    literal = (text + syntax).replace("\\", "").replace("$", "").replace("'", "''")
     assert not may_write(f"SELECT '{literal}'")
-    assert not calls_routine(f"SELECT '{literal}'")
-    assert calls_routine(f"SELECT '{literal}', rename({syntax}")
+    assert not routines_in(f"SELECT '{literal}'")
+    assert routines_in(f"SELECT '{literal}', rename({syntax}")
     assert may_write(f"SELECT '{literal}'; DELETE FROM t {syntax}")

@@ -87,7 +87,7 @@ class Miss:
     def _begin(self, loader: object) -> None:
         """Finds the load's sessions and connections, and the load that has called it."""
         _orm.install()
-        self._arguments = drivers.sources(id(self._producer), loader, self._arguments)
+        self._arguments = drivers.sources(self._producer, loader, self._arguments)
         if enclosing := _transactions.current_reads():
             enclosing.producer.callees[self._producer] = None
         _nesting.report()

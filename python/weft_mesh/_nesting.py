@@ -1,31 +1,27 @@
-"""Learns which cached functions call others, to check the order of their invalidations.
+"""Learns which cached functions call others, to report invalidations in the wrong order.
 
 An outer function that is invalidated first can be reloaded from the old inner result. A transaction
-has all its changes at its end, and repeats such a change. Separate calls can only be reported.
+has all its changes at its end, and publishes them in rounds. Separate calls can only be reported.
 """
 
-import functools
 import logging
 import weakref
-from collections.abc import Iterable, Iterator, Sequence
-from typing import TypeVar
+from collections.abc import Iterable, Sequence
 
 from . import _native, _references
 from ._templates import Template
 
-T = TypeVar("T")
-
 # Invalidations with a longer gap are unrelated. One can wait 4 s for other processes.
 SERIES_GAP_S = 5.0
-# Each round corrects one level of nesting. A recursive function would never run out of them.
-_ROUNDS_MAX = 4
+# Beyond this number, the oldest series ends early.
+_SERIES_MAX = 128
+# The outer producers that one series checks.
+_EARLY_MAX = 32
 # The prefixes by which one cache distinguishes the loaders of `get_or_load`.
 _PREFIXES_MAX = 64
 
-# The time of each producer's latest invalidation, for `SERIES_GAP_S`.
-_recent: dict["Producer", float] = {}
-# Those that no inner producer has preceded, and any inner one that has followed.
-_early: dict["Producer", "Producer | None"] = {}
+# The open series, with the least recently extended first.
+_series: dict[int, "_Series"] = {}
 
 
 class Producer:
@@ -101,41 +97,52 @@ class Producers:
         return prefix if has_room and prefix[:-1].isidentifier() else ""
 
 
-def repeats(steps: list[tuple[T, set[Producer]]]) -> Iterator[T]:
-    """Yields the steps to take again, so that each also follows those of its sources."""
-    sources = functools.cache(Producer.sources)
-    for _ in range(_ROUNDS_MAX):
-        early, later = [], set[Producer]()
-        for step, producers in reversed(steps):
-            if later and any(sources(it) & later for it in producers):
-                early.append((step, producers))
-            later |= producers
-        steps = early[::-1]
-        yield from (step for step, _ in steps)
+class _Series:
+    """Invalidations that follow each other closely."""
 
+    def __init__(self) -> None:
+        self.time, self.seen = 0.0, weakref.WeakSet[Producer]()
+        # The producers that no inner one has preceded, and any inner one that has followed.
+        self.early: dict[Producer, Producer | None] = {}
 
-def record(steps: Iterable[set[Producer]]) -> None:
-    """Records the producers of invalidations that nothing will repeat."""
-    report()
-    now, previous = _native.monotonic(), None
-    for producers in steps:
-        if producers == previous:
-            continue
-        for outer in _early.copy().keys() - producers:
+    def add(self, producers: set[Producer]) -> None:
+        for outer in self.early.copy().keys() - producers:
             if inner := outer.sources() & producers:
-                _early[outer], _recent[outer] = inner.pop(), now
+                self.early[outer] = inner.pop()
         for it in producers:
-            if it in _early or ((inner := it.sources()) and inner.isdisjoint(_recent)):
-                _early[it] = None
-        _recent.update(dict.fromkeys(previous := producers, now))
+            is_first = (inner := it.sources()) and not any(map(self.seen.__contains__, inner))
+            if it in self.early or (is_first and len(self.early) < _EARLY_MAX):
+                self.early[it] = None
+        self.seen.update(producers)
+
+
+def record(text: str, producers: set[Producer]) -> None:
+    """Records the invalidation of a key or tag that no transaction will repeat."""
+    report()
+    for name in _series_of(text) if producers else ():
+        series = _series.pop(name, None) or _Series()
+        series.time, _series[name] = _native.monotonic(), series
+        series.add(producers)
+
+
+def settle(targets: Iterable[tuple[str, set[Producer]]]) -> None:
+    """Records the invalidations at the end of a transaction, whose order does not matter."""
+    for text, producers in targets if _series else ():
+        for series in filter(None, map(_series.get, _series_of(text))):
+            series.early.update(dict.fromkeys(producers.intersection(series.early)))
 
 
 def report(*, is_final: bool = False) -> None:
     """Warns of each series that has ended with an inner producer, after its outer one."""
-    for outer, time in _recent.copy().items():
-        if is_final or _native.monotonic() - time >= SERIES_GAP_S:
-            _recent.pop(outer, None)
-            if (inner := _early.pop(outer, None)) and not outer.is_reported:
+    for name in list(_series):
+        if not (series := _series.get(name)):
+            continue
+        has_ended = is_final or _native.monotonic() - series.time >= SERIES_GAP_S
+        if not has_ended and len(_series) < _SERIES_MAX:
+            return
+        _series.pop(name, None)
+        for outer, inner in series.early.copy().items():
+            if inner and not outer.is_reported:
                 outer.is_reported = True
                 logging.getLogger("weft_mesh").warning(
                     "%s was invalidated before %s, which it reads, and may have been reloaded from "
@@ -143,3 +150,8 @@ def report(*, is_final: bool = False) -> None:
                     outer.name,
                     inner.name,
                 )
+
+
+def _series_of(text: str) -> tuple[int, int]:
+    """Each belongs to the whole process's series, and to that of its last part, which is an ID."""
+    return 0, hash(text.rpartition(":")[2])

@@ -19,11 +19,11 @@ _OBJECTS_MAX = 128
 # A longer tuple is data, and not the arguments of a call.
 _TUPLE_MAX = 8
 _MEMO_MAX = 1_024
-_ATOMS = frozenset({bool, bytes, float, int, list, set, str, types.BuiltinFunctionType})
+_ATOMS = frozenset({bool, bytes, float, int, str, types.BuiltinFunctionType})
 # These packages have hooks, so the connections inside their objects are already tracked.
 _OPAQUE = ("django.db.", "django.utils.connection.", "sqlalchemy.", f"{__package__}.")
-# The second is the context variable behind Flask's `g`.
-_LINKS = ("__call__", "_LocalProxy__wrapped")
+# Code uses these without naming them. The last two are behind Flask's `g` and `current_app`.
+_LINKS = ("__call__", "_LocalProxy__wrapped", "app")
 _SLOTS = (types.GetSetDescriptorType, types.MemberDescriptorType)
 
 
@@ -93,6 +93,7 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     ContextVar: lambda it: [it.get()],
     classmethod: lambda it: [it.__func__],
     functools.partial: lambda it: [it.func, *it.args, *it.keywords.values()],
+    list: lambda _: (),
     property: lambda it: [it.fget],
     staticmethod: lambda it: [it.__func__],
     tuple: lambda it: it if len(it) <= _TUPLE_MAX else (),

@@ -19,6 +19,8 @@ ANY_OWNER = 0
 _WARNINGS_MAX = 256
 # A few collisions are harmless, so a cache reports them only from this number on.
 _COLLISIONS_MAX = 100
+# The keys of one change whose order is checked. Those of a bulk invalidation are alike.
+_TARGETS_MAX = 16
 
 # Caches live as long as the process.
 tables: dict[str, "Table"] = {}
@@ -111,17 +113,13 @@ class Change:
         self.table, self.keys, self.tag, self.producer = table, keys, tag, producer
         self.number, self.published_at = next(sequence), 0.0
 
-    def steps(self) -> Iterator[tuple["Change", set[Producer]]]:
-        """Yields each part that is applied on its own, with the producers that it may affect."""
+    def targets(self) -> Iterator[tuple[str, set[Producer]]]:
+        """Yields the tag or the first keys, each with the producers that it may affect."""
         producers = self.table.producers
-        if self.producer:
-            yield self, {self.producer}
-        elif self.keys is None:
-            yield self, producers.of_tag(self.tag)
-        else:
-            for key in self.keys:
-                if found := producers.of_key(key):
-                    yield Change(self.table, [key]), found
+        if self.keys is None:
+            yield self.tag or "", producers.of_tag(self.tag)
+        for key in (self.keys or ())[:_TARGETS_MAX]:
+            yield key, {self.producer} if self.producer else producers.of_key(key)
 
     def publish(self, *, is_in_doubt: bool = False) -> Peer:
         """Applies the invalidation here and queues it for the other processes, without waiting.

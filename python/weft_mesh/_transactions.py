@@ -21,6 +21,9 @@ PENDING_MAX = 10_000
 ANNOUNCEMENT_AGE_MAX_S = 1.0
 # A transaction in which this many calls have bypassed the caches is reported.
 _BYPASSES_MAX = 1_000
+# An outer function can be reloaded from an inner one whose change comes later. Each round of a
+# transaction's changes therefore makes one more level of nesting fresh, whatever their order.
+_ROUNDS_MAX = 4
 
 # Waits until another process has the peer's invalidations.
 Wait = Callable[[Peer], None]
@@ -102,15 +105,15 @@ class Transaction:
             # A timeout's signal handler can interrupt the first attempt.
             self.publish()
             raise
+        finally:
+            _nesting.settle(target for it in self.pending.copy() for target in it.targets())
 
     def publish(self, *, is_in_doubt: bool = False) -> Peer | None:
-        """Publishes in the application's order. The end repeats changes that precede inner ones."""
+        """Publishes in the application's order, and at the end in several rounds."""
         peer, changes = None, sorted(self.pending, key=lambda it: it.number)
-        if changes and not self.is_open:
-            changes += _nesting.repeats([step for it in changes for step in it.steps()])
-            _record(changes)
+        count = 1 if self.is_open else sum(len(it.keys or [it.tag]) for it in changes)
         try:
-            for change in changes:
+            for change in changes * min(count, _ROUNDS_MAX):
                 peer = change.publish(is_in_doubt=is_in_doubt)
         except MeshError as error:
             # An exception would skip the application's callbacks, and could not undo the commit.
@@ -247,7 +250,9 @@ def defer(change: Change) -> None:
 def publish(change: Change) -> Peer:
     """Publishes a change now, and again after the caller's uncommitted writes, without waiting."""
     defer(change)
-    _record([change])
+    if not any(it.pending for it in entered()):
+        for text, producers in change.targets():
+            _nesting.record(text, producers)
     return change.publish()
 
 
@@ -259,12 +264,6 @@ def invalidate(change: Change) -> None:
 async def invalidate_async(change: Change) -> None:
     """Like `invalidate`. Cancelling it abandons only the wait."""
     await _peer.hand_over_async(publish(change))
-
-
-def _record(changes: list[Change]) -> None:
-    """Checks the order of changes, unless the caller is in a transaction that will correct it."""
-    if not any(it.pending for it in entered()):
-        _nesting.record(producers for it in changes for _, producers in it.steps())
 
 
 def _nearby() -> list[Transaction]:

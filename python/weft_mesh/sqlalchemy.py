@@ -40,7 +40,7 @@ def invalidate_on_commit(
     Raises TypeError or ValueError for an unusable key, and MeshError like `Cache.invalidate`.
     """
     given: Any = session() if callable(session) and hasattr(session, "registry") else session
-    if not isinstance(owner := unwrapped(given), Session | Connection):
+    if not issubclass(type(owner := unwrapped(given)), Session | Connection):
         raise TypeError(f"expected an SQLAlchemy session or an open connection, not {session!r}")
     change, transaction = change_of(target, args, kwargs), transaction_of(owner)
     transaction.defer([change])

@@ -14,8 +14,8 @@ from django.db.transaction import Atomic, get_connection
 from .. import _peer
 from .._snapshots import Snapshot
 from .._transactions import Transaction
-from . import routines
 from .drivers import report
+from .routines import has_written_in_postgres, may_write_in_mysql
 from .sql import may_write
 from .wrapping import around
 
@@ -88,9 +88,18 @@ def _execute(
     original: Callable[..., Any], cursor: CursorWrapper, /, *args: Any, **kwargs: Any
 ) -> Any:
     statement, db = _note(cursor, args[0] if args else kwargs.get("sql")), cursor.db
+    transaction = vars(db).get(_STATE)
+    if not transaction or transaction.has_written or not isinstance(statement, str):
+        return original(cursor, *args, **kwargs)
+    if db.vendor == "mysql" and not db.needs_rollback:
+        with db.wrap_database_errors:
+            transaction.use(writes=may_write_in_mysql(statement, db.connection, db.alias))
     result = original(cursor, *args, **kwargs)
-    if (transaction := vars(db).get(_STATE)) and not transaction.has_written:
-        routines.check(transaction, str(statement), db.vendor, db.connection)
+    if db.vendor == "postgresql":
+        is_lazy = bool(getattr(cursor.cursor, "name", None))
+        with db.wrap_database_errors:
+            writes = has_written_in_postgres(statement, db.connection, is_lazy=is_lazy)
+        transaction.use(writes=writes)
     return result
 
 

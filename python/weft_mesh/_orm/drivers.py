@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from .. import _native, _references, _transactions
+from .._nesting import Producer
 from .._table import warn_once
 
 # Whether a connection is in a transaction, by the package of its class.
@@ -14,7 +15,10 @@ _PROBES: dict[str, Callable[[Any], object]] = {
     "asyncpg": lambda it: it.is_in_transaction(),
     "psycopg": lambda it: it.info.transaction_status,
     "psycopg2": lambda it: it.info.transaction_status,
-    "pymysql": lambda it: it.server_status & 1 or not it.get_autocommit(),
+    # It does not record the status after a query that returns rows.
+    "pymysql": lambda it: (
+        it.server_status & 1 or (it._result.field_count and not it.get_autocommit())
+    ),
     "sqlite3": lambda it: it.in_transaction,
 }
 _CLASS_ENDINGS = ("Connection", "ConnectionProxy", "Cursor", "Session", "connection", "cursor")
@@ -30,22 +34,24 @@ class _Searches:
     count, next_at, has_found = 0, 0.0, False
 
 
-def sources(identity: int, loader: object, arguments: Iterable[object]) -> list[object]:
-    """Returns a load's arguments, and the other sessions and connections that its code reaches."""
-    found, now = {id(it): it for it in arguments}, _native.monotonic()
+def sources(producer: Producer, loader: object, arguments: Iterable[object]) -> list[object]:
+    """Returns a load's arguments, and the other sessions, rows and connections that it reaches."""
+    found, now = {id(it): it for it in map(_sample, arguments)}, _native.monotonic()
     function = loader.func if isinstance(loader, functools.partial) else loader
-    searches = _searches(identity, id(getattr(function, "__code__", type(function))))
+    searches = _searches(id(producer), id(getattr(function, "__code__", type(function))))
     if searches.has_found or searches.count < _FIRST_SEARCHES or now >= searches.next_at:
         searches.count, searches.next_at = searches.count + 1, now + _SEARCH_INTERVAL_S
-        for value in _references.reachable(loader):
-            if id(value) not in found and _package_of(value):
+        for value in map(_sample, _references.reachable(loader)):
+            if id(value) not in found and (_is_row(value) or _package_of(value)):
                 found[id(value)], searches.has_found = value, True
     for value in found.values():
         if probe := _PROBES.get(package := _package_of(value)):
             # The connection may be closed, or belong to another thread.
             with contextlib.suppress(Exception):
                 if probe(getattr(value, "connection", value)):
-                    report(f"a cached function uses a {package} connection in a transaction")
+                    report(
+                        f"{producer.name} is loaded through a {package} connection in a transaction"
+                    )
     return list(found.values())
 
 
@@ -59,8 +65,29 @@ def report(cause: str) -> None:
 
 
 @functools.lru_cache(_MEMO_MAX)
-def _searches(_identity: int, _code: int) -> _Searches:
+def _searches(_producer: int, _code: int) -> _Searches:
     return _Searches()
+
+
+def _sample(value: Any) -> object:
+    """Returns the first ORM object of a collection that begins with one, or else the value."""
+    first = value
+    # A query can return a list of tuples.
+    for _ in range(2):
+        if (kind := type(first)).__module__ == "sqlalchemy.engine.row":
+            first = next(iter(first), None)
+        elif base := next((it for it in kind.__mro__ if it in (dict, list, set, tuple)), None):
+            # Another thread may be changing it.
+            with contextlib.suppress(RuntimeError):
+                items = dict.values(first) if base is dict else vars(base)["__iter__"](first)
+                first = next(iter(items), None)
+        else:
+            break
+    return first if _is_row(first) else value
+
+
+def _is_row(value: object) -> bool:
+    return "__mapper__" in vars(type(value))
 
 
 def _package_of(value: object) -> str:

@@ -2,8 +2,10 @@
 
 import re
 
-# Strings, quoted names and comments. Dialects disagree about backslashes in strings.
+# Strings, quoted names and comments.
 _QUOTED = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|--[^\n]*|/\*.*?(?:\*/|$)""", re.DOTALL)
+# Dialects disagree about backslashes and dollar signs, so the whole text then counts as code.
+_UNCLEAR = re.compile(r"\\'|\$\w*\$")
 _READ = re.compile(
     r"[\s(]*(?:$|begin(?:\s+(?:deferred|immediate|exclusive))?\s*$|(?:select|with|values|table|show"
     r"|explain|declare|fetch|close|pragma|set|reset|savepoint|release|rollback)\b)"
@@ -12,7 +14,8 @@ _READ = re.compile(
 # of a row lock reads that row and never waits for another caller's load.
 _WRITE_WORDS = ("update", "delete", "merge", "into")
 _WRITE = re.compile(rf"(?<![\w.:])(?:{'|'.join(_WRITE_WORDS)})\b")
-# Keywords, types and common functions that precede a parenthesis, and cannot write.
+# Keywords, types and common functions that precede a parenthesis, and cannot write. The last line
+# has those whose result a check in between could change.
 _BUILT_IN = frozenset(
     """abs all and any array array_agg as avg between by case cast ceil char char_length coalesce
     concat concat_ws convert count current_schema date date_format date_trunc decimal dense_rank
@@ -20,31 +23,48 @@ _BUILT_IN = frozenset(
     ifnull ilike in index intersect join json_agg json_extract json_unquote jsonb_agg lateral least
     left length like lower match against max min not now nullif numeric on or over rank replace
     right round row row_number select string_agg substr substring sum then trim union unnest upper
-    using values varchar when where""".split()  # noqa: SIM905
+    using values varchar when where
+    found_rows last_insert_id row_count""".split()  # noqa: SIM905
 )
 # A name before a parenthesis, in reversed text. A search forwards would have to try every word.
-_CALL_REVERSED = re.compile(r"\(\s*([\w.$]+)")
+_CALL_REVERSED = re.compile(r'\(\s*([\w.$"`]+)')
 
 
 def may_write(statement: object) -> bool:
-    """Returns whether the statement may change data. See also `calls_routine`."""
+    """Returns whether the statement may change data. See also `routines_in`."""
     if not isinstance(statement, str):
         return True
     text = statement.lower()
     # This spares most queries the slower steps.
     if text.startswith("select ") and not any(map(text.__contains__, (";", *_WRITE_WORDS))):
         return False
-    text = text if "\\'" in text else _QUOTED.sub(" ", text)
+    text = text if _UNCLEAR.search(text) else _QUOTED.sub(" ", text)
     return not all(map(_READ.match, text.split(";"))) or _WRITE.search(text) is not None
 
 
-def calls_routine(statement: str) -> bool:
-    """Returns whether the statement may call a function that the application has defined."""
+def routines_in(statement: str) -> list[str]:
+    """Returns the plain name of each function that it calls, except for common built-in ones."""
     if "(" not in statement:
-        return False
+        return []
     text = statement.lower()
     # This spares most queries the slower step.
-    if "\\'" not in text and any(map(text.__contains__, ("'", "--", "/*"))):
-        text = _QUOTED.sub(lambda it: {"-": " ", "/": " ", "'": "''"}.get(it[0][0], "_"), text)
-    names = _CALL_REVERSED.findall(text.replace('"', "_").replace("`", "_")[::-1])
-    return any(name[::-1] not in _BUILT_IN for name in names)
+    if not (_calls(text) or "--" in text or "/*" in text):
+        return []
+    text = text if _UNCLEAR.search(text) else _QUOTED.sub(_unquoted, text)
+    return [name.rpartition(".")[2].strip('"`') for name in _calls(text)]
+
+
+def plain_name(name: str) -> str:
+    """Returns a name in lowercase, without any character that needs quotes."""
+    return re.sub(r"[^\w$]", "_", name.lower())
+
+
+def _calls(text: str) -> list[str]:
+    return [
+        name for it in _CALL_REVERSED.findall(text[::-1]) if (name := it[::-1]) not in _BUILT_IN
+    ]
+
+
+def _unquoted(match: re.Match[str]) -> str:
+    text = match[0]
+    return {"-": " ", "/": " ", "'": "''"}.get(text[0]) or f'"{plain_name(text[1:-1])}"'

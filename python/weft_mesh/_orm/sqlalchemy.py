@@ -21,8 +21,8 @@ from .. import _peer
 from .._native import Peer
 from .._snapshots import Snapshot
 from .._transactions import Transaction, argument_hooks, nearby_hooks
-from . import routines
 from .drivers import report
+from .routines import has_written_in_postgres, may_write_in_mysql
 from .sql import may_write
 from .wrapping import around
 
@@ -176,21 +176,33 @@ def _begin_connection(connection: Connection) -> None:
 def _execute(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
     state = state_of(connection)
     if is_in_transaction(connection):
-        state.transaction.use(writes=state.transaction.has_written or may_write(statement))
+        writes = state.transaction.has_written or may_write(statement)
+        if not writes and connection.dialect.name in ("mariadb", "mysql"):
+            driver = connection.connection.dbapi_connection
+            writes = may_write_in_mysql(statement, driver, connection.engine.url)
+        state.transaction.use(writes=writes)
     if not state.partners:
         remember(connection)
     _use_partners(state, statement)
 
 
 @event.listens_for(Engine, "after_cursor_execute")
-def _check_routines(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+def _check_routines(
+    connection: Connection,
+    _cursor: object,
+    statement: str,
+    _values: object,
+    context: object,
+    *_: object,
+) -> None:
     state, dialect = state_of(connection), connection.dialect
-    if not state.transaction.has_written and is_in_transaction(connection):
-        # Redshift, for example, presents itself as PostgreSQL 8.
-        is_old = dialect.name == "postgresql" and (dialect.server_version_info or ()) < (10,)
+    # Redshift, for example, presents itself as PostgreSQL 8.
+    is_postgres = dialect.name == "postgresql" and (dialect.server_version_info or ()) >= (10,)
+    if is_postgres and not state.transaction.has_written and is_in_transaction(connection):
         driver = connection.connection.dbapi_connection
-        routines.check(state.transaction, statement, "" if is_old else dialect.name, driver)
-        if state.transaction.has_written:
+        is_lazy = getattr(context, "_is_server_side", False)
+        if has_written_in_postgres(statement, driver, is_lazy=is_lazy):
+            state.transaction.write()
             _use_partners(state, statement)
 
 

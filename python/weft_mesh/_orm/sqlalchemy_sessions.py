@@ -83,18 +83,13 @@ def _read(attribute: Any, row: object, owner: type | None = None) -> Any:
     if (reads := current_reads()) and row is not None:
         state = instance_state(row)
         kind = (state.session_id, owner, state.modified)
-        # A primary key cannot be out of date.
-        if kind not in reads.rows and (session := state.session) and not _is_primary_key(attribute):
+        if kind not in reads.rows and (session := state.session):
             reads.rows = (kind, *reads.rows[: _KINDS_MAX - 1])
             use_session(session, " ".join(_tables_of(row)))
     return _get_attribute(attribute, row, owner)
 
 
 InstrumentedAttribute.__get__ = _read  # type: ignore[assignment, method-assign]
-
-
-def _is_primary_key(attribute: Any) -> bool:
-    return any(it.primary_key for it in getattr(attribute.property, "columns", ()))
 
 
 def _tables_of(row: object) -> list[str]:

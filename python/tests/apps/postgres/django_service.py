@@ -81,8 +81,10 @@ class DjangoHandler(Handler):
 
     def write(self, key, value):
         if value % 3 == 0:
-            with connections[self.alias].cursor() as cursor:
+            db = connections[self.alias]
+            with db.cursor() if value % 6 else db.chunked_cursor() as cursor:
                 cursor.execute("SELECT set_item(%s, %s)", [key.id, value])
+                cursor.fetchall()
         else:
             Item(id=key.id, value=value).save(using=self.alias)
 

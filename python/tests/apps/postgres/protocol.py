@@ -4,7 +4,8 @@ A request is a list of steps, each of which is an operation and its arguments:
 
     read KEY          calls the cached `page`, which calls the cached `item`, and then `item` itself
     query KEY         reads the row without a cache, which takes the transaction's snapshot
-    write KEY VALUE   updates the row; an ORM writes multiples of 3 through a function in a SELECT
+    write KEY VALUE   updates the row. An ORM writes multiples of 3 through a function in a SELECT,
+                      and if synchronous, multiples of 6 through a server-side cursor.
     invalidate KEYS   calls `invalidate_on_commit` or `changing` for each `item`, then each `page`
     savepoint         begins a nested transaction, which `release` or `undo` ends
     pause GATE        waits for the test

@@ -50,7 +50,8 @@ class SessionHandler(Handler):
     def write(self, key, value):
         if value % 3 == 0:
             self.session.flush()
-            self.session.execute(select(func.set_item(key.id, value))).one()
+            call = select(func.set_item(key.id, value))
+            self.session.execute(call.execution_options(stream_results=value % 6 == 0)).one()
             self.session.expire_all()
         # An odd value stays in the session until its next flush.
         elif value % 2:
