@@ -50,6 +50,7 @@ def local_db():
 def loaders(db):
     variable, cursor = contextvars.ContextVar("db", default=db), db.cursor()
     request = SimpleNamespace(app={"database": db})
+    by_thread = {threading.get_ident(): db}
     return {
         "closure": lambda: query(db),
         "cursor": lambda: query(cursor),
@@ -59,6 +60,7 @@ def loaders(db):
         "local": lambda: query(local_db()),
         "method": Repository(db).read,
         "partial": functools.partial(query, db=db),
+        "thread": lambda: query(by_thread[threading.get_ident()]),
         "variable": lambda: query(variable.get()),
     }
 
@@ -72,10 +74,7 @@ def db(monkeypatch):
         yield connection
 
 
-@pytest.mark.parametrize(
-    "route",
-    ["closure", "cursor", "default", "global", "item", "local", "method", "partial", "variable"],
-)
+@pytest.mark.parametrize("route", list(loaders(SimpleNamespace(cursor=object))))
 def test_first_load_in_a_transaction_is_reported(cache, db, route, caplog):
     loader = loaders(db)[route]
     for key in range(50):

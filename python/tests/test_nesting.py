@@ -25,7 +25,7 @@ def app(cache, new_cache, monkeypatch):
     def render(number):
         return user(number)
 
-    @pages.cached(key="page:{number}", tags=["row:{number}"])
+    @pages.cached(key="page:{number}.html", tags=["row:{number}"])
     def page(number):
         return render(number)
 
@@ -62,7 +62,7 @@ def test_outer_function_first_is_reported_by_a_process_that_only_writes(app, for
     for name, cache in (("page", app.pages), ("user", app.users)):
         method, arguments = {
             "function": (getattr(app, name).invalidate, [1]),
-            "key": (cache.invalidate, [f"{name}:1"]),
+            "key": (cache.invalidate, [getattr(app, name).key(1)]),
             "tag": (cache.invalidate_tag, ["row:1"]),
             "clear": (cache.clear, []),
         }[form]

@@ -103,7 +103,8 @@ def test_uncommitted_write_is_visible_only_to_its_writer(client, database, isola
         keys, gate = [client.new_key(), client.new_key()], client.new_gate()
         client.fill(keys[:1])
         reads = [("read", key) for key in keys]
-        steps = [("savepoint",), *(("write", key, value) for key in keys), *reads]
+        writes = [("write", key, value) for key in keys]
+        steps = [("savepoint",), writes[0], reads[0], writes[1], *reads]
         steps += [*(("invalidate", key) for key in keys), *reads]
         steps += [("pause", gate), *reads, (ending,), *reads]
         with client.paused(0, Request(steps, isolation), gate):

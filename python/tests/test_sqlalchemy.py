@@ -153,6 +153,23 @@ def test_change_that_is_not_flushed_is_not_stored(cache, engine):
     assert cache.get(1) is None
 
 
+@pytest.mark.parametrize("change", ["set", "add", "delete"])
+def test_change_that_is_not_flushed_gets_no_hit(engine, name, change):
+    with Session(engine) as session:
+        before, row = (name(session, 1), name(session, 3)), session.get(User, 1)
+        {
+            "set": lambda: setattr(row, "name", "new"),
+            "add": lambda: session.add(User(id=3, name="new")),
+            "delete": lambda: session.delete(row),
+        }[change]()
+        assert (name(session, 1), name(session, 3)) != before
+
+
+def test_object_without_its_state_can_be_read(cache):
+    del vars(row := User(name="plain"))["_sa_instance_state"]
+    assert cache.get_or_load(1, lambda: row.name) == "plain"
+
+
 def test_session_among_the_arguments_counts_in_any_context(cache, engine, name, other):
     detached = cache.cached(key="detached")(lambda db: contextvars.Context().run(name, db, 1))
     assert other() == "old"

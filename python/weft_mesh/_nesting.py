@@ -153,5 +153,8 @@ def report(*, is_final: bool = False) -> None:
 
 
 def _series_of(text: str) -> tuple[int, int]:
-    """Each belongs to the whole process's series, and to that of its last part, which is an ID."""
-    return 0, hash(text.rpartition(":")[2])
+    """Returns the series of the whole process, and that of the text's digits or last part.
+
+    The second keeps the invalidations of other rows from concealing a wrong order.
+    """
+    return 0, hash("".join(filter(str.isdigit, text)) or text.rpartition(":")[2])

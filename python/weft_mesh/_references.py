@@ -7,6 +7,7 @@ application's functions among them. It therefore ignores a pool's other connecti
 import contextlib
 import functools
 import sys
+import threading
 import types
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
@@ -38,7 +39,8 @@ class _Search:
     def __init__(self, function: object) -> None:
         root = function.func if isinstance(function, functools.partial) else function
         self._package = str(getattr(root, "__module__", "")).partition(".")[0]
-        self._names = set(_LINKS)
+        # A dictionary can have a connection for each thread.
+        self._names: set[Any] = {*_LINKS, threading.get_ident()}
         # Each namespace, the object that it belongs to, and the names that have been followed.
         self._scopes: list[tuple[Mapping[str, Any], object, set[str]]] = []
 

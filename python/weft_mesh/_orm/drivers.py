@@ -74,7 +74,7 @@ def _sample(value: Any) -> object:
     first = value
     # A query can return a list of tuples.
     for _ in range(2):
-        if (kind := type(first)).__module__ == "sqlalchemy.engine.row":
+        if vars(kind := type(first)).get("__module__") == "sqlalchemy.engine.row":
             first = next(iter(first), None)
         elif base := next((it for it in kind.__mro__ if it in (dict, list, set, tuple)), None):
             # Another thread may be changing it.

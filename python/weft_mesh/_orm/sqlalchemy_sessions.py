@@ -4,8 +4,13 @@ from collections.abc import Callable
 from typing import Any
 
 from sqlalchemy import Connection, event
-from sqlalchemy.orm import InstrumentedAttribute, Session, SessionTransaction, object_session
-from sqlalchemy.orm.attributes import instance_state
+from sqlalchemy.orm import (
+    InstanceState,
+    InstrumentedAttribute,
+    Session,
+    SessionTransaction,
+    object_session,
+)
 
 from .._snapshots import Snapshot
 from .._transactions import argument_hooks, current_reads
@@ -24,6 +29,8 @@ from .wrapping import around
 
 # The combinations of session and class that a load remembers having checked.
 _KINDS_MAX = 8
+# Applications sometimes delete this attribute to serialise an object.
+_ROW_STATE = "_sa_instance_state"
 
 
 # The transaction may begin in a child task or thread, whose context its parent does not see.
@@ -67,6 +74,26 @@ def _end_session(session: Session, transaction: SessionTransaction) -> None:
         end(session)
 
 
+# These three see a change before its flush, which a hit would skip.
+@event.listens_for(Session, "transient_to_pending")
+def _add(session: Session, _row: object) -> None:
+    use_session(session)
+
+
+@around(Session, "_delete_impl")
+def _delete(original: Callable[..., None], session: Session, /, *args: Any, **kwargs: Any) -> None:
+    original(session, *args, **kwargs)
+    use_session(session)
+
+
+@around(InstanceState, "_modified_event")
+def _modify(original: Callable[..., None], state: Any, /, *args: Any, **kwargs: Any) -> None:
+    was_modified = state.modified
+    original(state, *args, **kwargs)
+    if not was_modified and (session := state.session):
+        use_session(session)
+
+
 # `Session.get` and many-to-one relationships can return an object without any event.
 @around(Session, "_identity_lookup")
 def _look_up(original: Callable[..., Any], session: Session, /, *args: Any, **kwargs: Any) -> Any:
@@ -78,10 +105,9 @@ def _look_up(original: Callable[..., Any], session: Session, /, *args: Any, **kw
 _get_attribute: Callable[..., Any] = InstrumentedAttribute.__get__
 
 
-# A load can reach an object by any route. This runs too often for the extra call in `around`.
+# A load can reach an object by any route. `around` would add a second call to every read.
 def _read(attribute: Any, row: object, owner: type | None = None) -> Any:
-    if (reads := current_reads()) and row is not None:
-        state = instance_state(row)
+    if (reads := current_reads()) and (state := getattr(row, _ROW_STATE, None)):
         kind = (state.session_id, owner, state.modified)
         if kind not in reads.rows and (session := state.session):
             reads.rows = (kind, *reads.rows[: _KINDS_MAX - 1])
@@ -98,7 +124,7 @@ def _tables_of(row: object) -> list[str]:
 
 
 def _use_argument(argument: object) -> None:
-    is_row = hasattr(type(argument), "__mapper__")
+    is_row = hasattr(type(argument), "__mapper__") and hasattr(argument, _ROW_STATE)
     session: Any = object_session(argument) if is_row else unwrapped(argument)
     if issubclass(type(session), Session):
         use_session(session)
