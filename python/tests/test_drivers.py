@@ -111,5 +111,5 @@ def test_search_ignores_unused_connections_and_runs_no_code(cache, db, caplog):
     request = SimpleNamespace(db=db, user=SimpleLazyObject(lambda: evaluated.append(1)), path="/")
     request.parent = request
     db.execute("BEGIN")
-    assert cache.get_or_load(1, lambda: request.parent.path or request.user.name) == "/"
+    assert cache.get_or_load(1, lambda: request.parent.path or request.user.DB) == "/"
     assert (caplog.text, evaluated) == ("", [])

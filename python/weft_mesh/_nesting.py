@@ -70,7 +70,8 @@ class Producers:
         """Returns the producer for a key of `get_or_load`."""
         prefix = self._prefix(key)
         if prefix not in self._loaders:
-            self._loaders.setdefault(prefix, Producer(f"a key {prefix}* of {self._cache!r}"))
+            name = f"an entry of {self._cache!r}" + (prefix and f" with the prefix {prefix!r}")
+            self._loaders.setdefault(prefix, Producer(name))
         return self._loaders[prefix]
 
     def of_key(self, key: str) -> set[Producer]:

@@ -5,6 +5,7 @@ application's functions among them. It therefore ignores a pool's other connecti
 """
 
 import contextlib
+import dis
 import functools
 import sys
 import threading
@@ -15,7 +16,7 @@ from typing import Any
 
 from . import _project
 
-# The objects that one search finds, nearest first. This limits it to about a millisecond.
+# The objects that one search finds, nearest first. A connection is rarely further away.
 _OBJECTS_MAX = 128
 # A longer tuple is data, and not the arguments of a call.
 _TUPLE_MAX = 8
@@ -83,8 +84,9 @@ class _Search:
         package = str(variables.get("__name__")).partition(".")[0]
         if package != self._package and _is_library(package, code.co_filename):
             return
-        self._names |= (names := _names_of(code))
-        yield from map(variables.get, names)
+        names, global_names = _names_of(code)
+        self._names |= names
+        yield from map(variables.get, global_names)
         yield from (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
         for cell in function.__closure__ or ():
             with contextlib.suppress(ValueError):
@@ -130,15 +132,19 @@ def _layout(kind: type) -> tuple[list[Mapping[str, Any]], Any]:
 
 
 @functools.lru_cache(_MEMO_MAX)
-def _names_of(code: types.CodeType) -> frozenset[str]:
+def _names_of(code: types.CodeType) -> tuple[set[str], set[str]]:
+    """Returns the names that may be attributes or items, and those of globals."""
+    loads = (it for it in dis.get_instructions(code) if it.opname == "LOAD_GLOBAL")
+    global_names = {it.argval for it in loads}
     # A library's property often returns the attribute with an underscore before its name.
     names = {prefix + name for name in code.co_names for prefix in ("", "_")}
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
-            names |= _names_of(constant)
+            inner = _names_of(constant)
+            names, global_names = names | inner[0], global_names | inner[1]
         elif isinstance(constant, str) and constant.isidentifier():
             names.add(constant)
-    return frozenset(names)
+    return names, global_names
 
 
 @functools.lru_cache(_MEMO_MAX)

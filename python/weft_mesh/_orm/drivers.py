@@ -49,9 +49,8 @@ def sources(producer: Producer, loader: object, arguments: Iterable[object]) -> 
             # The connection may be closed, or belong to another thread.
             with contextlib.suppress(Exception):
                 if probe(getattr(value, "connection", value)):
-                    report(
-                        f"{producer.name} is loaded through a {package} connection in a transaction"
-                    )
+                    name = getattr(function, "__qualname__", f"the loader of {producer.name}")
+                    report(f"{name} uses a {package} connection in a transaction")
     return list(found.values())
 
 
