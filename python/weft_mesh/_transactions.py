@@ -250,10 +250,11 @@ def defer(change: Change) -> None:
 def publish(change: Change) -> Peer:
     """Publishes a change now, and again after the caller's uncommitted writes, without waiting."""
     defer(change)
+    peer = change.publish()
     if not any(it.pending for it in entered()):
         for text, producers in change.targets():
             _nesting.record(text, producers)
-    return change.publish()
+    return peer
 
 
 def invalidate(change: Change) -> None:
