@@ -35,10 +35,11 @@ def test_child(weft_clear, tmp_path):
         assert child("users.get(1)") is None
 """
 SHARED = """
+import os
 from conftest import weft
 
 def test_server_is_a_member():
-    assert weft.ready(60) and len(weft.status().members) == 2
+    assert weft.ready(60) and os.environ["SERVER"] in weft.status().members
 """
 
 
@@ -70,6 +71,15 @@ def test_fixture_does_not_reach_an_external_server(tmp_path, cluster):
     run(PYTEST, cwd=tmp_path, env=os.environ | {"WEFT_CLUSTER": cluster})
 
 
+def test_fixture_in_the_configuration_isolates_imports_too(tmp_path):
+    write_suite(tmp_path, "def test_runs(): pass")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nusefixtures = weft_clear")
+    check = "assert weft.ready(60) and len(weft.status().members) == 1"
+    (tmp_path / "conftest.py").write_text(APP + check)
+    assert weft.ready(TIMEOUT_S)
+    run(PYTEST, cwd=tmp_path)
+
+
 def test_fixture_warns_of_a_configured_seed(tmp_path):
     seed = f"127.0.0.1:{reserve_ports(65)}"
     write_suite(tmp_path, "def test_clears(weft_clear): pass")
@@ -81,6 +91,7 @@ def test_fixture_warns_of_a_configured_seed(tmp_path):
 def test_suite_without_the_fixture_keeps_its_mesh(tmp_path, monkeypatch, processes):
     write_suite(tmp_path, f"{SHARED}\ndef test_fails(): assert False")
     assert weft.ready(TIMEOUT_S)
+    monkeypatch.setenv("SERVER", weft.status().name)
     monkeypatch.delenv("WEFT_CLUSTER")
     command = [*PYTEST, f"-n{processes}"]
     output = subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).stdout
