@@ -12,7 +12,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from sqlalchemy import create_engine, text
 
+import weft_mesh as weft
 from apps.postgres.checker import Exchange, WrongReadError, check
 from apps.postgres.client import SERVICES, SURVIVORS, VICTIM, Client, gunicorn
 from apps.postgres.database import primary_and_standby
@@ -142,6 +144,22 @@ def test_nested_function_is_fresh_after_reads_during_commit(client):
             while not future.done():
                 client.read([key], SURVIVORS)
         client.wait_until_fresh([key])
+
+
+@pytest.mark.xdist_group("sqlalchemy")
+def test_write_through_a_view_is_not_stored(cache, database):
+    number = next(database.unused_ids)
+    database.primary.execute(f"CREATE VIEW writer AS SELECT set_item({number}, 1)::text")
+    query = text(f"SELECT value FROM items WHERE id = {number}")
+    port = database.primary.info.port
+    engine = create_engine(f"postgresql+psycopg://weft@127.0.0.1:{port}/postgres")
+    assert weft.ready()
+    with engine.connect() as db:
+        assert cache.get_or_load("before", lambda: db.scalar(query)) == 0
+        db.execute(text("SELECT * FROM writer"))
+        assert cache.get_or_load("after", lambda: db.scalar(query)) == 1
+    engine.dispose()
+    assert (cache.get("before"), cache.get("after")) == (0, None)
 
 
 def random_request(rng, keys, values):

@@ -135,6 +135,8 @@ class Reads:
         self.has_source = False
         # The latest kinds of ORM objects whose transactions have been added.
         self.rows: tuple[object, ...] = ()
+        # The identity of the connection on which it last asked the database about writes.
+        self.probed = 0
         self._nearby = _nearby()
         for transaction in entered():
             self.add([transaction], transaction.snapshot)

@@ -178,8 +178,7 @@ def _execute(connection: Connection, _cursor: object, statement: str, *_: object
     if is_in_transaction(connection):
         writes = state.transaction.has_written or may_write(statement)
         if not writes and connection.dialect.name in ("mariadb", "mysql"):
-            driver = connection.connection.dbapi_connection
-            writes = may_write_in_mysql(statement, driver, connection.engine.url)
+            writes = _ask(may_write_in_mysql, statement, connection, database=connection.engine.url)
         state.transaction.use(writes=writes)
     if not state.partners:
         remember(connection)
@@ -199,11 +198,18 @@ def _check_routines(
     # Redshift, for example, presents itself as PostgreSQL 8.
     is_postgres = dialect.name == "postgresql" and (dialect.server_version_info or ()) >= (10,)
     if is_postgres and not state.transaction.has_written and is_in_transaction(connection):
-        driver = connection.connection.dbapi_connection
         is_lazy = getattr(context, "_is_server_side", False)
-        if has_written_in_postgres(statement, driver, is_lazy=is_lazy):
+        if _ask(has_written_in_postgres, statement, connection, is_lazy=is_lazy):
             state.transaction.write()
             _use_partners(state, statement)
+
+
+def _ask(check: Callable[..., bool], statement: str, connection: Connection, **more: Any) -> bool:
+    """Runs a check on the driver's connection. SQLAlchemy handles a failure as the statement's."""
+    try:
+        return check(statement, connection.connection.dbapi_connection, **more)
+    except BaseException as error:  # noqa: BLE001 - the handler always raises
+        connection._handle_dbapi_exception(error, statement, None, None, None)
 
 
 def _use_partners(state: _State, statement: str) -> None:
