@@ -378,6 +378,7 @@ impl Process {
         let interval = FULL_CHECK_INTERVAL.max(self.station.peer.node.live_members() as u64);
         if self.iterations.is_multiple_of(interval) {
             self.station.peer.node.check_invariants();
+            self.station.peer.replicas.check_invariants();
             self.check_limits();
         } else {
             self.station.peer.node.check_cheap_invariants();

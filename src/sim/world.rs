@@ -656,6 +656,7 @@ impl Sim {
     pub fn check_invariants(&self) {
         for peer in self.live() {
             self.node(peer).check_invariants();
+            self.processes[peer.0].station.peer.replicas.check_invariants();
             self.processes[peer.0].check_limits();
         }
     }

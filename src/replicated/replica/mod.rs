@@ -14,6 +14,8 @@ mod compatibility;
 mod doubtful;
 mod generations;
 mod groups;
+#[cfg(feature = "sim")]
+mod invariants;
 mod merged;
 mod messages;
 mod patches;

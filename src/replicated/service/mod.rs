@@ -252,6 +252,16 @@ impl ReplicaService {
         self.replicas.values().map(Replica::writer_count).sum()
     }
 
+    /// Panics if the state of a replica is inconsistent, or its timers would not run.
+    #[cfg(feature = "sim")]
+    pub(crate) fn check_invariants(&self) {
+        assert_eq!(self.schedule.len(), self.replicas.len(), "each replica is scheduled once");
+        for (at, name) in &self.schedule {
+            assert_eq!(self.replicas[name].scheduled_at, *at, "the schedule of {name}");
+        }
+        self.replicas.values().for_each(Replica::check_invariants);
+    }
+
     /// Returns a replica for changes that do not affect its timers.
     pub(super) fn replica_mut(&mut self, name: &Namespace) -> Option<&mut Replica> {
         self.replicas.get_mut(name)
