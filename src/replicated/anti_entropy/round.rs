@@ -68,6 +68,16 @@ struct Reassembly {
     first_fragment_at: Instant,
 }
 
+/// The scope of a round that only verifies deadlines.
+#[derive(Debug)]
+pub(in crate::replicated) struct Verification {
+    pub(in crate::replicated) responder: Origin,
+    pub(in crate::replicated) writers: Vec<Origin>,
+    pub(in crate::replicated) serial: u64,
+    /// Whether the other replica reported one of the deadlines as unverified.
+    pub(in crate::replicated) is_inconclusive: bool,
+}
+
 /// The requester's state for one anti-entropy round.
 #[derive(Debug)]
 pub(in crate::replicated) struct Round {
@@ -88,6 +98,9 @@ pub(in crate::replicated) struct Round {
     covered: RangeSet,
     /// The hashes that a partial round fetches. A full round has none.
     scope: Option<RangeSet>,
+    pub(in crate::replicated) verifying: Option<Verification>,
+    /// The hash whose first fragment arrived late.
+    pub(in crate::replicated) late_fragment: Option<u64>,
     /// The leaves that are fetched even if their fingerprints match, to check a snapshot.
     pub(in crate::replicated) checked_leaves: BTreeSet<usize>,
     /// Whether leaves that differ are narrowed down to twigs.
@@ -150,6 +163,8 @@ impl Round {
             stage: Stage::Context(None),
             covered: RangeSet::new(),
             scope: None,
+            verifying: None,
+            late_fragment: None,
             checked_leaves: BTreeSet::new(),
             compares_twigs: false,
             rechecks_left: 0,
@@ -166,8 +181,12 @@ impl Round {
     }
 
     /// Restricts the round to these hashes, and fetches them without comparing fingerprints.
-    pub(in crate::replicated) fn with_scope(self, scope: RangeSet) -> Self {
-        Self { scope: Some(scope), ..self }
+    pub(in crate::replicated) fn with_scope(
+        self,
+        scope: RangeSet,
+        verifying: Verification,
+    ) -> Self {
+        Self { scope: Some(scope), verifying: Some(verifying), ..self }
     }
 
     /// Compares differing fingerprints again before fetching their leaves.

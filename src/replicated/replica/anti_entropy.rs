@@ -2,7 +2,7 @@
 
 use std::mem::take;
 
-use weft_proto::id::Origin;
+use weft_proto::id::{Origin, PeerId};
 use weft_proto::node::Node;
 use weft_proto::time::Instant;
 
@@ -42,7 +42,7 @@ impl Replica {
         let round_with = |responder: Origin| {
             Round::new(responder, number, node.round_trip(responder.peer), limit)
         };
-        let (round, verifying) = if let Some((&peer, member)) = next {
+        let round = if let Some((&peer, member)) = next {
             self.next_round_at = now + ROUND_INTERVAL;
             let mut round = round_with(Origin { peer, boot: member.boot });
             round.compares_twigs = self.shared.storage.bytes() >= twigs::REPLICA_BYTES_MIN;
@@ -50,18 +50,23 @@ impl Replica {
                 Some(_) => round = round.with_rechecks(),
                 None => round.checked_leaves = self.leaves_to_check(),
             }
-            (round, None)
+            round
         } else if is_self_synced && self.unverified.next_at().is_some_and(|at| now >= at) {
             let replicas = self.members.iter().filter(|(_, member)| member.role == Role::Synced);
             let replicas: Vec<_> =
                 replicas.map(|(&peer, member)| Origin { peer, boot: member.boot }).collect();
             let Some((verifying, scope)) = self.unverified.plan(&replicas, now) else { return };
-            (round_with(verifying.responder).with_scope(scope), Some(verifying))
+            round_with(verifying.responder).with_scope(scope, verifying)
         } else {
             return;
         };
-        (self.round_number, self.round, self.verifying) = (number, Some(round), verifying);
+        (self.round_number, self.round) = (number, Some(round));
         self.send_request(node, now);
+    }
+
+    /// Ends the current round if it is with `responder`, whether or not it is complete.
+    pub(super) fn end_round(&mut self, responder: PeerId) -> Option<Round> {
+        self.round.take_if(|round| round.responder.peer == responder)
     }
 
     /// Sends the round's next request, or ends the round.
@@ -74,12 +79,13 @@ impl Replica {
             Err(is_done) => is_done,
         };
         self.wake_at = now;
-        if take(&mut self.has_overruled) {
+        if self.members.get_mut(&responder).is_some_and(|member| take(&mut member.must_compare)) {
             let message =
                 Message::IsReplica(Announcement { has_deletions: true, ..self.announcement() });
             self.send(node, responder, &message, now);
         }
-        let (Some(round), Some(member)) = (self.round.take(), self.members.get_mut(&responder))
+        let (Some(mut round), Some(member)) =
+            (self.end_round(responder), self.members.get_mut(&responder))
         else {
             return;
         };
@@ -88,7 +94,7 @@ impl Replica {
             (member.role, member.probes, member.backoff_until) =
                 (Role::Unknown, 0, now + ROUND_BACKOFF);
             self.on_lost_contact(now);
-        } else if let Some(verifying) = self.verifying.take() {
+        } else if let Some(verifying) = round.verifying.take() {
             self.unverified.complete(verifying);
         } else if round.checked_leaves.is_empty() || !self.restored_deadlines.reject_sample() {
             member.reconciled_at = (!round.is_outdated).then_some(now);
@@ -105,25 +111,31 @@ impl Replica {
     }
 
     /// Applies a response to the current round.
-    pub(super) fn handle_response(&mut self, node: &mut Node, now: Instant, message: Message) {
+    pub(super) fn handle_response(
+        &mut self,
+        node: &mut Node,
+        now: Instant,
+        from: PeerId,
+        message: Message,
+    ) {
         if matches!(message, Message::FingerprintResponse { .. }) {
             self.expire(now);
         }
-        let is_periodic = |round: &Round| {
-            self.members.get(&round.responder.peer).is_some_and(|it| it.reconciled_at.is_some())
-        };
-        if self.awaits_group() && self.round.as_ref().is_some_and(is_periodic) {
-            (self.round, self.verifying) = (None, None);
+        let is_periodic = self.members.get(&from).is_some_and(|it| it.reconciled_at.is_some());
+        if is_periodic && self.awaits_group() {
+            self.end_round(from);
         }
         let Some(round) = &mut self.round else { return };
         let late_after = LATE_AFTER + 2 * node.round_trip(round.responder.peer);
         let should_continue = match message {
             Message::Reopened { .. } => {
-                (self.round, self.wake_at) = (None, now);
+                self.end_round(from);
+                self.wake_at = now;
                 false
             }
             Message::ContextResponse { instance, .. } if !round.check_instance(instance) => {
-                (self.round, self.wake_at) = (None, now);
+                self.end_round(from);
+                self.wake_at = now;
                 false
             }
             Message::ContextResponse { mut highest_version, mut cleared_version, page, .. } => {
@@ -167,7 +179,7 @@ impl Replica {
                 header, hash, fingerprint, offset, total_len, data, ..
             } => {
                 if round.measure_latency(header, now) > late_after && offset == 0 {
-                    self.late_fragment = Some(hash);
+                    round.late_fragment = Some(hash);
                 }
                 let (transfer, position) =
                     ((hash, fingerprint), (offset as usize, total_len as usize));
@@ -177,7 +189,7 @@ impl Replica {
                     (&data, self.shared.storage.is_causal()),
                     now,
                 ) {
-                    let is_late = self.late_fragment.take_if(|late| *late == hash).is_some();
+                    let is_late = round.late_fragment.take_if(|late| *late == hash).is_some();
                     self.merge_entries(
                         node,
                         (hash, hash),
@@ -244,13 +256,13 @@ impl Replica {
         for entry in entries.iter().filter(|entry| is_late && entry.deadline != NEVER) {
             self.unverified.add(round.responder, entry.hash, entry.deadline);
         }
-        self.verifying.iter_mut().for_each(|round| round.is_inconclusive |= is_unverified);
+        round.verifying.iter_mut().for_each(|it| it.is_inconclusive |= is_unverified);
         let is_watched = self.shared.is_synced() && !self.has_unannounced;
         // The removals may all be the effect of records that are still to arrive.
         let has_missed =
             is_watched && has_missed_records(node, &self.context, &round.remote_context);
         let expiring = after(now.as_nanos(), TRANSIT_MAX);
-        let mut adopted = Vec::new();
+        let (mut adopted, mut has_overruled) = (Vec::new(), false);
         self.shared.storage.join(
             hashes,
             entries,
@@ -275,13 +287,16 @@ impl Replica {
                     }
                     JoinChange::Removed(entry) => (entry, has_missed && entry.deadline > expiring),
                     JoinChange::DeadlineChanged(entry) => (entry, false),
-                    JoinChange::Overruled => return self.has_overruled = true,
+                    JoinChange::Overruled => return has_overruled = true,
                 };
                 self.changed_hashes.push(entry.hash);
                 self.has_unannounced |= is_unannounced;
             },
         );
         round.cover(hashes);
+        if let Some(member) = self.members.get_mut(&round.responder.peer) {
+            member.must_compare |= has_overruled;
+        }
         for share in adopted {
             self.doubt_expired_shares((share.hash, share.key(), field_of(&share)), now);
         }

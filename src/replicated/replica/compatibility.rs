@@ -54,7 +54,6 @@ impl Replica {
         let Some(member) = self.members.get_mut(&id) else { return false };
         if is_separate {
             member.role = Role::NotReplica;
-            self.round.take_if(|round| round.responder.peer == id);
         }
         if member.mismatch != mismatch {
             if let Some(Mismatch { peer, schema, .. }) = &mismatch {
@@ -71,6 +70,9 @@ impl Replica {
             member.mismatch = mismatch;
             self.store_replica_count();
             self.publish_findings();
+        }
+        if is_separate {
+            self.end_round(id);
         }
         !is_separate
     }

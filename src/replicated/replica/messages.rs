@@ -89,9 +89,7 @@ impl Replica {
                 (member.limit, member.name_if_larger, member.ignores_floor) = (0, None, false);
                 (member.doubtful, member.doubt_warning) = Default::default();
                 self.publish_findings();
-                if self.round.as_ref().is_some_and(|round| round.responder == from) {
-                    self.round = None;
-                }
+                self.end_round(from.peer);
                 self.store_replica_count();
                 self.wake_at = now;
             }
@@ -148,7 +146,7 @@ impl Replica {
                 let is_current =
                     |current: &Round| (current.responder, current.number) == (from, round);
                 if self.round.as_ref().is_some_and(is_current) {
-                    self.handle_response(node, now, message);
+                    self.handle_response(node, now, from.peer, message);
                 }
             }
         }

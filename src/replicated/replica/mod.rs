@@ -46,7 +46,7 @@ use self::compatibility::Mismatch;
 use self::groups::OpenGroups;
 use self::provisional::Provisional;
 use self::pruning::Pruning;
-use self::verify::{Unverified, Verification};
+use self::verify::Unverified;
 use super::admission::GREETING_WAIT;
 use super::anti_entropy::round::Round;
 use super::anti_entropy::serve::Pinned;
@@ -122,6 +122,9 @@ struct MemberState {
     /// Whether the member has announced that it copies from this replica before it serves it.
     copies_first: bool,
     is_provisional: bool,
+    /// Whether the member lacks changes for which it will get no record. The end of a round with it
+    /// announces that, or the end of the next one if the round is abandoned.
+    must_compare: bool,
     /// The size limit that the member has announced.
     limit: u64,
     /// The member's name, if that limit is above this replica's.
@@ -255,14 +258,8 @@ pub(super) struct Replica {
     pub(super) scheduled_at: Instant,
     cursors: Cursors,
     unverified: Unverified,
-    /// The scope of the current round, if it only verifies deadlines.
-    verifying: Option<Verification>,
-    /// The hash whose first fragment arrived late in the current round.
-    late_fragment: Option<u64>,
     /// Whether anti-entropy has changed values for which watchers get no record.
     has_unannounced: bool,
-    /// Whether the current round has discarded a value that the responder still serves.
-    has_overruled: bool,
     /// How the latest write from another region arrived.
     last_import: Option<Delivery>,
     /// Whether a member has announced that the region has yet to be compared with another.
@@ -340,10 +337,7 @@ impl Replica {
             scheduled_at: now,
             cursors: Cursors::new(contiguous),
             unverified: Unverified::default(),
-            verifying: None,
-            late_fragment: None,
             has_unannounced: false,
-            has_overruled: false,
             last_import: None,
             has_met_linked: false,
             remembers_until: Instant::ZERO,
@@ -522,6 +516,7 @@ impl Replica {
         let members = self.members.iter().map(|(&peer, member)| Origin { peer, boot: member.boot });
         for member in Vec::from_iter(members.filter(|it| live.get(&it.peer) != Some(&it.boot))) {
             self.members.remove(&member.peer);
+            self.end_round(member.peer);
             self.on_member_gone(node, member);
         }
         self.close_ended_writers(node);
@@ -540,6 +535,7 @@ impl Replica {
                     pinned: None,
                     copies_first: false,
                     is_provisional: false,
+                    must_compare: false,
                     limit: 0,
                     name_if_larger: None,
                     mismatch: None,
@@ -550,12 +546,6 @@ impl Replica {
                     doubt_warning: None,
                 }
             });
-        }
-        let is_member = |responder: Origin| {
-            self.members.get(&responder.peer).is_some_and(|member| member.boot == responder.boot)
-        };
-        if self.round.as_ref().is_some_and(|round| !is_member(round.responder)) {
-            self.round = None;
         }
         self.store_replica_count();
         self.wake_at = now;

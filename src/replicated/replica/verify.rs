@@ -14,6 +14,7 @@ use weft_proto::id::{Origin, PeerId};
 use weft_proto::range_set::RangeSet;
 use weft_proto::time::Instant;
 
+use crate::replicated::anti_entropy::round::Verification;
 use crate::replicated::message::Message;
 use crate::replicated::storage::{leaf_of, leaf_range};
 
@@ -59,16 +60,6 @@ struct Writer {
     is_unreliable: bool,
     /// The latest of the unverified deadlines, after which nothing is left to verify.
     last_deadline: u64,
-}
-
-/// The scope of one verification round.
-#[derive(Debug)]
-pub(super) struct Verification {
-    pub(super) responder: Origin,
-    writers: Vec<Origin>,
-    serial: u64,
-    /// Whether the other replica reported one of the deadlines as unverified.
-    pub(super) is_inconclusive: bool,
 }
 
 impl Unverified {
