@@ -220,7 +220,8 @@ impl BatchWriter {
     fn stamp(&mut self, index: usize, replica: &mut Replica, unapplied: &mut Unapplied, now: Now) {
         let is_late =
             |point: &ReadPoint| Duration::from_nanos(now.at.as_nanos()) > point.at + LATE_AFTER;
-        let outdated = self.batch.read_point.and_then(|point| replica.outdated_version(point.at));
+        let outdated =
+            self.batch.read_point.and_then(|point| replica.lifecycle.outdated_version(point.at));
         self.is_overruled |= outdated.is_some();
         let version = match (outdated, self.batch.read_point.filter(is_late)) {
             (Some(version), _) => version,

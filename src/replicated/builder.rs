@@ -12,9 +12,10 @@ use super::crdt::OwnShares;
 use super::error::ReplicatedError;
 use super::handle::{Inner, Replicated};
 use super::history::History;
+use super::lifecycle::{Hold, SyncState};
 use super::maps::ReplicatedMaps;
 use super::merge::Merge;
-use super::namespace::{ReplicaShared, ReplicaTable, Restored, SyncState};
+use super::namespace::{ReplicaShared, ReplicaTable, Restored};
 use super::remote_writers::RemoteWriters;
 use super::residency::Residency;
 use super::resolvers::Sibling;
@@ -387,7 +388,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             restored = restore(&path, (publisher.hasher(), &owner), (&storage, &schema), &registry)
                 .map_err(|error| ReplicatedError::Snapshot { path, error })?;
         }
-        let sync_state = if is_standalone { SyncState::Synced } else { SyncState::Syncing };
+        let sync_state =
+            if is_standalone { SyncState::Synced(Hold::None) } else { SyncState::Syncing };
         let create = || ReplicaShared {
             name: decoded.name().clone(),
             schema: schema.clone(),
@@ -415,7 +417,6 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             standalone_origin: Origin { peer: PeerId(random()), boot: Boot(random()) },
             standalone_version: restored.state.highest_version.into(),
             restored: restored.into(),
-            hold: watch::Sender::default(),
             is_refused: false.into(),
             region_rounds: 0.into(),
             imported_states: Mutex::default(),

@@ -25,8 +25,9 @@ use super::crdt::{self, records_of};
 use super::entry::{Entry, Stamp, field_of, writer_of};
 use super::expiry::{NEVER, may_be_extended};
 use super::floor::Floor;
+use super::lifecycle::SyncState;
 use super::message::{Announcement, Message, remaining_ttl_ms};
-use super::namespace::{ReplicaShared, ReplicaTable, SyncState};
+use super::namespace::{ReplicaShared, ReplicaTable};
 use super::residency::Residency;
 use super::write::LocalReplica;
 use crate::publish::Publisher;
@@ -239,7 +240,7 @@ impl CrossRegionRound {
         let replica = local_replica(table, publisher, name)?;
         let mut sync_state = replica.shared().sync_state.subscribe();
         let state = sync_state.wait_for(|sync_state| *sync_state != SyncState::Syncing).await;
-        drop(state.ok().filter(|sync_state| **sync_state == SyncState::Synced)?);
+        drop(state.ok().filter(|sync_state| matches!(**sync_state, SyncState::Synced(_)))?);
         let CausalState { context, highest_version } = replica.causal_state().await.ok()?;
         let responder = Origin { peer: PeerId(0), boot: Boot(0) };
         // Truncation is fine: any number that was not used recently will do.

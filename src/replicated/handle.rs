@@ -16,9 +16,10 @@ use super::entry::{Entry, writer_of};
 use super::error::ReplicatedError;
 use super::expiry::NEVER;
 use super::history::Past;
+use super::lifecycle::{Failure, SyncState};
 use super::merge::Merge;
 use super::meta::ReplicatedMeta;
-use super::namespace::{ReplicaShared, ReplicatedState, SyncState};
+use super::namespace::{ReplicaShared, ReplicatedState};
 use super::resolvers::Sibling;
 use super::snapshot::Snapshot;
 use super::storage::{LEAVES, leaf_of, leaf_range};
@@ -575,15 +576,17 @@ impl<V: Clone + Send + Sync + 'static> Inner<V> {
     pub(super) fn check_sync_state(&self, state: &SyncState) -> Result<(), ReplicatedError> {
         let ReplicaShared { schema, limit, .. } = self.replica.shared();
         match state {
-            SyncState::Syncing | SyncState::Synced => Ok(()),
-            SyncState::SchemaMismatch { peer, schema: theirs } => {
+            SyncState::Syncing | SyncState::Synced(_) => Ok(()),
+            SyncState::Failed(Failure::SchemaMismatch { peer, schema: theirs }) => {
                 let (peer, theirs, ours) = (peer.clone(), theirs.clone(), schema.clone());
                 Err(ReplicatedError::Terms { peer, theirs, ours })
             }
-            SyncState::LimitTooLow { peer, limit: theirs } => {
+            SyncState::Failed(Failure::LimitTooLow { peer, limit: theirs }) => {
                 Err(ReplicatedError::Limit { peer: peer.clone(), theirs: *theirs, ours: *limit })
             }
-            SyncState::Refused(reason) => Err(ReplicatedError::Unavailable(reason.to_string())),
+            SyncState::Failed(Failure::Refused(reason)) => {
+                Err(ReplicatedError::Unavailable(reason.to_string()))
+            }
             SyncState::Stopped => Err(ReplicatedError::Over),
         }
     }

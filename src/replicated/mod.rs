@@ -109,6 +109,7 @@ mod group_marker;
 mod handle;
 mod history;
 mod lapsed;
+mod lifecycle;
 mod maps;
 mod merge;
 mod message;

@@ -19,6 +19,7 @@ use super::doubtful::Doubtful;
 use super::error::ReplicatedError;
 use super::history::History;
 use super::lapsed::LapsedKeys;
+use super::lifecycle::{Failure, Hold, SyncState};
 use super::remote_writers::RemoteWriters;
 use super::residency::Residency;
 use super::restored_deadlines::RestoredDeadlines;
@@ -26,34 +27,6 @@ use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
 use crate::registry::Registry;
 use crate::snapshot::SavedFile;
-
-/// The synchronization state of a replica.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum SyncState {
-    /// The replica is discovering other replicas or copying their values.
-    Syncing,
-    /// As far as the replica knows, it has all values. It stays in this state, and runs
-    /// anti-entropy if it may have missed a write.
-    Synced,
-    /// The other replicas use a different codec or merge function.
-    SchemaMismatch { peer: String, schema: String },
-    /// Every synchronized replica has a higher size limit, so their values may not fit here.
-    LimitTooLow { peer: String, limit: u64 },
-    /// The replica must not be merged with the others, for this reason.
-    Refused(Arc<str>),
-    /// The event loop has stopped.
-    Stopped,
-}
-
-/// What happens to the writes of a provisional replica while it copies the values of others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Hold {
-    /// They proceed, because it is not copying.
-    #[default]
-    None,
-    Wait,
-    Refuse,
-}
 
 /// A condition that an operator must correct, which the mesh reports as a finding.
 #[derive(Clone, Debug)]
@@ -177,9 +150,8 @@ pub(super) struct ReplicaShared {
     /// The file of the last snapshot, if that was saved. Locked while one is written.
     pub(super) snapshot_file: Mutex<Option<SavedFile>>,
     pub(super) restored: Mutex<Restored>,
-    pub(super) hold: watch::Sender<Hold>,
-    /// Whether the state is [`SyncState::Refused`], which spares readers its lock. Relaxed: they take
-    /// that lock if it is set.
+    /// Whether `sync_state` is a refusal, which spares readers its lock. Relaxed: they take that lock
+    /// if it is set.
     pub(super) is_refused: AtomicBool,
     /// The number of anti-entropy rounds with other regions that are in progress. Relaxed: the
     /// event loop polls it.
@@ -204,13 +176,13 @@ impl ReplicaShared {
     }
 
     pub(super) fn is_synced(&self) -> bool {
-        *self.sync_state.borrow() == SyncState::Synced
+        matches!(*self.sync_state.borrow(), SyncState::Synced(_))
     }
 
     /// Returns why this replica has stopped serving for good, if it has.
     pub(super) fn refusal(&self) -> Option<String> {
         if self.is_refused.load(Relaxed)
-            && let SyncState::Refused(reason) = &*self.sync_state.borrow()
+            && let SyncState::Failed(Failure::Refused(reason)) = &*self.sync_state.borrow()
         {
             return Some(reason.to_string());
         }
@@ -223,8 +195,12 @@ impl ReplicaShared {
         self.is_linked.fetch_or(regions.iter().any(has_values), Relaxed);
     }
 
-    pub(super) fn set_hold(&self, hold: Hold) {
-        self.hold.send_if_modified(|current| std::mem::replace(current, hold) != hold);
+    /// Shows the replica's phase to its handles. Nothing else changes `sync_state` or `is_refused`.
+    pub(super) fn publish(&self, state: &SyncState) {
+        self.sync_state.send_if_modified(|current| {
+            self.is_refused.store(state.is_refused(), Relaxed);
+            std::mem::replace(current, state.clone()) != *state
+        });
     }
 
     pub(super) fn additions(&self) -> MutexGuard<'_, Additions> {
@@ -287,13 +263,14 @@ impl ReplicaGuard {
     /// Waits while a provisional replica copies the values of others.
     pub(super) async fn wait_writable(&self) -> Result<(), ReplicatedError> {
         self.check_admitted()?;
-        if *self.shared.hold.borrow() == Hold::None {
+        if !matches!(*self.shared.sync_state.borrow(), SyncState::Synced(Hold::Wait | Hold::Refuse))
+        {
             return Ok(());
         }
-        let mut hold = self.shared.hold.subscribe();
+        let mut state = self.shared.sync_state.subscribe();
         // Boxed, because every write's future would otherwise be larger.
-        let wait = Box::pin(woken(hold.wait_for(|hold| *hold != Hold::Wait)));
-        if wait.await.is_ok_and(|hold| *hold == Hold::Refuse) {
+        let wait = Box::pin(woken(state.wait_for(|state| *state != SyncState::Synced(Hold::Wait))));
+        if wait.await.is_ok_and(|state| *state == SyncState::Synced(Hold::Refuse)) {
             let reason = "it started alone, and is still copying the values of the other replicas; \
                           try again later";
             return Err(ReplicatedError::Unavailable(reason.to_owned()));
@@ -366,7 +343,7 @@ impl ReplicaTable {
         }
         let guard = Arc::new(ReplicaGuard { shared: Arc::new(create()), table: Arc::clone(self) });
         if state.is_stopped {
-            guard.shared.sync_state.send_replace(SyncState::Stopped);
+            guard.shared.publish(&SyncState::Stopped);
         }
         state.links.get(name.as_str()).into_iter().for_each(|to| guard.shared.link_to(to));
         state.replicas.insert(name.clone(), Arc::downgrade(&guard));
@@ -394,8 +371,7 @@ impl ReplicaTable {
     pub(super) fn stop(&self) {
         self.lock().is_stopped = true;
         for shared in self.all() {
-            shared.sync_state.send_replace(SyncState::Stopped);
-            shared.set_hold(Hold::None);
+            shared.publish(&SyncState::Stopped);
             shared.state_requests.lock().unwrap_or_else(PoisonError::into_inner).clear();
         }
     }
@@ -459,8 +435,10 @@ impl ReplicaTable {
     /// Describes the replicas that refuse calls until they have copied the values of the others.
     pub(crate) fn copying(&self) -> Option<String> {
         let is_copying = |shared: &Arc<ReplicaShared>| {
-            let is_syncing = *shared.sync_state.borrow() == SyncState::Syncing;
-            is_syncing || *shared.hold.borrow() == Hold::Refuse
+            matches!(
+                *shared.sync_state.borrow(),
+                SyncState::Syncing | SyncState::Synced(Hold::Refuse)
+            )
         };
         let mut copying = self.all().into_iter().filter(is_copying);
         let first = copying.next().filter(|_| self.registry.refusal.load().is_none())?;

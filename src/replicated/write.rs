@@ -27,7 +27,8 @@ use super::crdt::{OwnShares, ShareUpdate, field_hash, field_range, fingerprint_o
 use super::entry::{Entry, tags_of};
 use super::error::ReplicatedError;
 use super::expiry::NEVER;
-use super::namespace::{ReplicaGuard, ReplicaShared, SyncState};
+use super::lifecycle::SyncState;
+use super::namespace::{ReplicaGuard, ReplicaShared};
 use super::receipt::KeyId;
 use super::standalone::{apply_batch_standalone, apply_standalone};
 use super::storage::Storage;

@@ -15,6 +15,7 @@ use crate::replicated::causal_context::{CausalContext, Dot};
 use crate::replicated::context_message::ContextPage;
 use crate::replicated::entry::{Entry, field_of};
 use crate::replicated::expiry::{NEVER, TRANSIT_MAX, after};
+use crate::replicated::lifecycle::Event;
 use crate::replicated::message::{Announcement, Message};
 use crate::replicated::storage::JoinChange;
 
@@ -23,7 +24,7 @@ impl Replica {
     /// replica that may have writes this one missed, a periodic round with the replica that was
     /// compared longest ago, or a round that verifies deadlines.
     pub(super) fn start_round(&mut self, node: &mut Node, now: Instant) {
-        let is_self_synced = self.shared.is_synced();
+        let is_self_synced = self.lifecycle.is_synced();
         let any_synced = self.members.values().any(|member| member.role == Role::Synced);
         let is_periodic_due = is_self_synced && now >= self.next_round_at;
         // Only the replica that will bootstrap the namespace collects values from unsynchronized
@@ -103,7 +104,7 @@ impl Replica {
             self.report_doubtful(node, responder, round.doubtful);
             self.context.merge(&round.remote_context);
             if is_source && self.is_authority(&self.members[&responder]) {
-                self.mark_synced(node, now);
+                self.open(node, Event::Opened, now);
             } else if is_source {
                 self.follow_counter();
             }
@@ -146,7 +147,7 @@ impl Replica {
                 if cleared_version > self.shared.storage.cleared_version() {
                     self.shared.storage.clear(cleared_version);
                     self.was_cleared = true;
-                    self.has_unannounced |= self.shared.is_synced();
+                    self.has_unannounced |= self.lifecycle.is_synced();
                     self.on_cleared(cleared_version);
                 }
                 self.handle_context(page)
@@ -257,7 +258,7 @@ impl Replica {
             self.unverified.add(round.responder, entry.hash, entry.deadline);
         }
         round.verifying.iter_mut().for_each(|it| it.is_inconclusive |= is_unverified);
-        let is_watched = self.shared.is_synced() && !self.has_unannounced;
+        let is_watched = self.lifecycle.is_synced() && !self.has_unannounced;
         // The removals may all be the effect of records that are still to arrive.
         let has_missed =
             is_watched && has_missed_records(node, &self.context, &round.remote_context);
@@ -275,7 +276,7 @@ impl Replica {
                     self.unverified.add(entry.stamp.origin, entry.hash, entry.deadline);
                 }
                 if let (JoinChange::Removed(entry), Some(provisional)) =
-                    (&change, &mut self.provisional)
+                    (&change, self.lifecycle.provisional_mut())
                 {
                     provisional
                         .count_replaced(entry, Origin { peer: self.peer_id, boot: self.boot });

@@ -215,7 +215,7 @@ impl Replica {
         let is_seen = self.apply_change(dot, record, delivery.now);
         if let Some(range) = record.of {
             // The original writer may have further records that only its own region has.
-            self.has_met_restored = true;
+            self.lifecycle.met.restored = true;
             if is_seen && self.accepts_values() {
                 self.context.insert(range);
             }
@@ -252,7 +252,7 @@ impl Replica {
         self.unverified.add(origin, hash, expiry::deadline(now.as_nanos(), ttl_ms));
         self.wake_at =
             self.unverified.next_at().map_or(self.wake_at, |index| index.min(self.wake_at));
-        if !self.shared.is_synced() {
+        if !self.lifecycle.is_synced() {
             // The copy from another replica brings the value with its real deadline.
             return false;
         }
@@ -288,7 +288,7 @@ impl Replica {
     /// followed. If a synchronized replica does exist, anti-entropy copies the skipped values from
     /// it.
     pub(in crate::replicated) fn accepts_values(&self) -> bool {
-        self.has_met_synced || self.shared.is_synced()
+        self.lifecycle.met.synced || self.lifecycle.is_synced()
     }
 
     /// Applies a record as the write `dot`. Returns whether it counts as seen.
@@ -351,7 +351,7 @@ impl Replica {
             Ok(None) => {}
             Ok(Some(replaced)) => {
                 self.context.insert_dot(replaced.dot());
-                if let Some(provisional) = &mut self.provisional
+                if let Some(provisional) = self.lifecycle.provisional_mut()
                     && replaced.stamp.origin != dot.origin
                 {
                     provisional
@@ -367,7 +367,7 @@ impl Replica {
                 }
                 // The winner may come from a misnamed snapshot, and be discarded by anti-entropy.
                 // Having seen this write without keeping it would then delete it everywhere.
-                if self.is_restored && !self.shared.is_synced() {
+                if self.lifecycle.is_restored && !self.lifecycle.is_synced() {
                     return false;
                 }
             }

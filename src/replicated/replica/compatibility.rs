@@ -15,7 +15,8 @@ use weft_proto::time::Instant;
 use super::{Replica, Role};
 use crate::bugs::Bug;
 use crate::log;
-use crate::replicated::namespace::{Problem, SyncState};
+use crate::replicated::lifecycle::{Event, Failure};
+use crate::replicated::namespace::Problem;
 use crate::replicated::residency::Residency;
 
 /// Another replica's schema, which differs from this one's.
@@ -47,7 +48,7 @@ impl Replica {
             is_limited,
         });
         let is_separate = is_limited && mismatch.is_some();
-        self.has_met_equal |= mismatch.is_none();
+        self.lifecycle.met.equal |= mismatch.is_none();
         if mismatch.is_some() && limits_regions && is_synced {
             self.seal();
         }
@@ -80,7 +81,7 @@ impl Replica {
     /// Checks that this replica's schema is that of a synchronized replica, or of most that are
     /// opening, so that one wrong peer does not keep the others from starting. Returns whether it
     /// may open.
-    pub(super) fn check_schemas(&self) -> bool {
+    pub(super) fn check_schemas(&mut self) -> bool {
         let others = || self.members.values().filter_map(|member| member.mismatch.as_ref());
         let Some(other) = others().max_by_key(|it| it.is_synced) else { return true };
         let count = |role| {
@@ -92,7 +93,7 @@ impl Replica {
         }
         if count(Role::Unknown) == 0 {
             let (peer, schema) = (other.peer.clone(), other.schema.clone());
-            self.fail(SyncState::SchemaMismatch { peer, schema });
+            self.transition(Event::Failed(Failure::SchemaMismatch { peer, schema }));
         }
         false
     }
@@ -100,7 +101,7 @@ impl Replica {
     /// Stops serving if this replica has always been alone with its schema, and several others
     /// agree on a different one.
     pub(super) fn refuse_if_outvoted(&mut self, node: &mut Node, now: Instant) {
-        if self.has_met_equal || !self.shared.is_synced() {
+        if self.lifecycle.met.equal || !self.lifecycle.is_synced() {
             return;
         }
         let others = self.members.values().filter_map(|member| member.mismatch.as_ref());
@@ -202,25 +203,16 @@ impl Replica {
 
     /// Checks that this replica has the capacity of at least one synchronized replica, so that one
     /// raised limit does not keep the other peers from restarting. Returns whether it may open.
-    pub(super) fn check_limit(&self, node: &Node) -> bool {
+    pub(super) fn check_limit(&mut self, node: &Node) -> bool {
         let synced = self.members.iter().filter(|(_, member)| member.role == Role::Synced);
         let lowest = synced.map(|(&peer, member)| (member.limit, peer)).min();
         let own = u64::try_from(self.shared.limit).unwrap_or(u64::MAX);
         let Some((limit, peer)) = lowest.filter(|&(limit, _)| limit > own) else { return true };
         if self.members.values().all(|member| member.role != Role::Unknown) {
-            self.fail(SyncState::LimitTooLow { peer: name_of(node, peer), limit });
+            let peer = name_of(node, peer);
+            self.transition(Event::Failed(Failure::LimitTooLow { peer, limit }));
         }
         false
-    }
-
-    fn fail(&self, failure: SyncState) {
-        self.shared.sync_state.send_if_modified(|state| {
-            let is_new = *state == SyncState::Syncing;
-            if is_new {
-                *state = failure;
-            }
-            is_new
-        });
     }
 }
 

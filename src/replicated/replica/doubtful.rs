@@ -41,11 +41,11 @@ impl Replica {
         let (Some(round), storage) = (&mut self.round, &self.shared.storage) else { return };
         let (local, remote) = ((storage, &self.context), (remote, &mut round.remote_context));
         let doubted = round.doubtful.screen(local, remote, hashes, now.as_nanos());
-        if self.shared.is_synced() {
+        if self.lifecycle.is_synced() {
             return round.doubtful.keep(&doubted);
         }
         for entry in doubted {
-            self.shared.needs_backup.fetch_or(self.is_restored, Relaxed);
+            self.shared.needs_backup.fetch_or(self.lifecycle.is_restored, Relaxed);
             storage.remove_if((entry.hash, entry.hash), entry.key(), |it| it.dot() == entry.dot());
             self.context.exclude(entry.dot());
             self.changed_hashes.push(entry.hash);
@@ -56,7 +56,7 @@ impl Replica {
     /// Reports what a complete round with `peer` has found.
     pub(super) fn report_doubtful(&mut self, node: &Node, peer: PeerId, found: Doubtful) {
         let (name, dropped) = (self.shared.name.as_str(), take(&mut self.dropped));
-        if !dropped.is_empty() && self.is_restored {
+        if !dropped.is_empty() && self.lifecycle.is_restored {
             let (namespace, values) = (name.to_owned(), dropped.len());
             log::warn!(
                 namespace,

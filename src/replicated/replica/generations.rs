@@ -74,7 +74,7 @@ impl Replica {
                 Some(marker) => writer.seqs.last() >= Some(marker.last.0),
                 // The stream was forgotten long ago. If a snapshot was involved, though, another
                 // snapshot may contain more of it.
-                None => !self.has_met_restored && !is_region,
+                None => !self.lifecycle.met.restored && !is_region,
             };
             let is_closed = writer.is_closed || Bug::AdoptsUnclosed.is(self.bugs);
             let from = writer.seqs.iter().last().filter(|_| is_complete && is_closed);

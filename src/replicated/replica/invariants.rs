@@ -3,16 +3,13 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Replica;
-use crate::replicated::namespace::{Hold, SyncState};
 
 impl Replica {
     /// Panics if the replica's fields contradict each other, or the state that its readers see.
     pub(in crate::replicated) fn check_invariants(&self) {
         let shared = &self.shared;
-        let is_refused = matches!(*shared.sync_state.borrow(), SyncState::Refused(_));
-        assert_eq!(shared.is_refused.load(Relaxed), is_refused, "readers must see a refusal");
-        assert_eq!(*shared.hold.borrow() != Hold::None, self.is_holding_writes());
-        assert!(self.lapsed.is_empty() || self.is_provisional() || !shared.is_synced());
+        assert_eq!(*shared.sync_state.borrow(), self.lifecycle.state(), "handles see the phase");
+        assert_eq!(shared.is_refused.load(Relaxed), self.lifecycle.is_refused());
         assert!(
             !(self.is_provisional() && shared.storage.is_causal()),
             "causal writes need ordinary versions"

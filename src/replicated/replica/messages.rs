@@ -31,8 +31,8 @@ impl Replica {
 
     pub(super) fn announcement(&self) -> Announcement {
         Announcement {
-            is_synced: self.shared.is_synced(),
-            is_restored: self.is_restored,
+            is_synced: self.lifecycle.is_synced(),
+            is_restored: self.lifecycle.is_restored,
             copies_first: self.has_unchecked_snapshot(),
             is_ordered: self.is_ordered,
             is_provisional: self.is_provisional(),
@@ -188,7 +188,7 @@ impl Replica {
             self.is_ordered = true;
             self.replicas().for_each(|peer| self.announce_patches(node, peer, now));
         }
-        self.has_met_linked |= it.awaits_region;
+        self.lifecycle.met.linked |= it.awaits_region;
         let mut has_copied = false;
         if let Some(member) = self.members.get_mut(&from) {
             has_copied = member.is_provisional && !it.is_provisional;
@@ -209,10 +209,10 @@ impl Replica {
 
     /// Records that a member is a replica, and decides whether a round with it is needed.
     fn record_replica(&mut self, peer: PeerId, is_synced: bool, is_restored: bool, now: Instant) {
-        let is_self_synced = self.shared.is_synced();
+        let is_self_synced = self.lifecycle.is_synced();
         let Some(member) = self.members.get_mut(&peer) else { return };
-        self.has_met_synced |= is_synced;
-        self.has_met_restored |= is_restored;
+        self.lifecycle.met.synced |= is_synced;
+        self.lifecycle.met.restored |= is_restored;
         let old_role = member.role;
         member.role = if is_synced { Role::Synced } else { Role::Syncing };
         if old_role == member.role {

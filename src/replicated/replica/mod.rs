@@ -18,6 +18,7 @@ mod groups;
 mod invariants;
 mod merged;
 mod messages;
+mod opening;
 mod patches;
 mod provisional;
 mod pruning;
@@ -33,7 +34,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use weft_proto::error::DropReason;
 use weft_proto::id::{Boot, KeyHasher, Origin, PeerId};
 use weft_proto::node::Node;
 use weft_proto::rng::mix;
@@ -44,10 +44,8 @@ use self::acks::Acks;
 pub(super) use self::apply::Delivery;
 use self::compatibility::Mismatch;
 use self::groups::OpenGroups;
-use self::provisional::Provisional;
 use self::pruning::Pruning;
 use self::verify::Unverified;
-use super::admission::GREETING_WAIT;
 use super::anti_entropy::round::Round;
 use super::anti_entropy::serve::Pinned;
 use super::capacity;
@@ -56,8 +54,8 @@ use super::contiguous::{Contiguous, Cursors};
 use super::doubtful::Doubtful;
 use super::expiry::mark_version;
 use super::fragments::Reassembler;
-use super::lapsed::LapsedKeys;
-use super::namespace::{ReplicaShared, Restored, SyncState};
+use super::lifecycle::{Event, Lifecycle};
+use super::namespace::{ReplicaShared, Restored};
 use super::restored_deadlines::RestoredDeadlines;
 use super::spares::Spares;
 use super::unverified_file::UnverifiedFile;
@@ -79,14 +77,8 @@ const SYNCING_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// A member that ignores this many probes is assumed not to be a replica. It may run a release
 /// without replicated namespaces.
 const PROBES_MAX: u32 = 15;
-/// How long no new member must have appeared before a replica may declare itself the first.
-const BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
-/// Replaces [`BOOTSTRAP_DELAY`] while this peer expects other peers but has not joined a mesh.
-const UNJOINED_BOOTSTRAP_DELAY: Duration = Duration::from_secs(10);
 /// The interval between periodic anti-entropy rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
-/// The delay between becoming synchronized and the first periodic round.
-const FIRST_ROUND_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait before starting another round with a replica that stopped responding.
 const ROUND_BACKOFF: Duration = Duration::from_secs(1);
 /// How often expired values are removed, and unfinished work is retried.
@@ -212,27 +204,14 @@ pub(super) struct Replica {
     highest_version: u64,
     /// The highest version as last noted, and since when it has been the highest.
     highest_since: (u64, Instant),
-    provisional: Option<Provisional>,
-    /// When this replica stopped holding writes, and its last provisional version.
-    outdated_before: Option<(Instant, u64)>,
+    /// Change its phase only through [`transition`](Self::transition).
+    pub(super) lifecycle: Lifecycle,
     /// Whether this peer may serve. See [`Admission`](super::admission::Admission).
     is_admitted: bool,
     /// When the peer started.
     started_at: Instant,
     restored_deadlines: RestoredDeadlines,
-    /// Empty once this replica is synchronized and not provisional.
-    lapsed: LapsedKeys,
     unverified_file: Option<UnverifiedFile>,
-    /// Whether this replica restored a snapshot.
-    is_restored: bool,
-    /// Whether this replica or one that it has met restored a snapshot, or a write came from
-    /// another region. A previous generation of this peer may then have written records that are
-    /// unknown here.
-    has_met_restored: bool,
-    /// Whether this replica has ever known of a synchronized replica.
-    has_met_synced: bool,
-    /// Whether it has ever known of another replica with the same schema.
-    has_met_equal: bool,
     members: BTreeMap<PeerId, MemberState>,
     round: Option<Round>,
     /// The number of the latest round.
@@ -262,8 +241,6 @@ pub(super) struct Replica {
     has_unannounced: bool,
     /// How the latest write from another region arrived.
     last_import: Option<Delivery>,
-    /// Whether a member has announced that the region has yet to be compared with another.
-    has_met_linked: bool,
     /// Until when an unreachable replica may have extended shares that expire here.
     remembers_until: Instant,
     /// The expired shares that count as unseen, and until when.
@@ -312,17 +289,11 @@ impl Replica {
             dropped: Vec::new(),
             highest_version,
             highest_since: (highest_version, now),
-            provisional: None,
-            outdated_before: None,
+            lifecycle: Lifecycle::new(highest_version > 0, lapsed),
             is_admitted: false,
             started_at,
             restored_deadlines,
-            lapsed,
             unverified_file,
-            is_restored: highest_version > 0,
-            has_met_restored: highest_version > 0,
-            has_met_synced: false,
-            has_met_equal: false,
             members: BTreeMap::new(),
             round: None,
             round_number: instance,
@@ -339,7 +310,6 @@ impl Replica {
             unverified: Unverified::default(),
             has_unannounced: false,
             last_import: None,
-            has_met_linked: false,
             remembers_until: Instant::ZERO,
             doubts: VecDeque::new(),
             rebuilds: Vec::new(),
@@ -371,6 +341,12 @@ impl Replica {
             node.greatest_applied()
                 .for_each(|(origin, seq)| self.context.insert((origin, 1, seq.0)));
         }
+    }
+
+    /// Passes an event to the life cycle, and shows the result to the replica's handles.
+    fn transition(&mut self, event: Event) {
+        self.lifecycle.handle(event);
+        self.shared.publish(&self.lifecycle.state());
     }
 
     /// Picks a new writer ID, and stops building on the shares of previous generations.
@@ -430,7 +406,7 @@ impl Replica {
 
     /// Returns the lowest version for a local write that supersedes `version`.
     pub(super) fn version_after(&mut self, version: u64) -> u64 {
-        let next = match &mut self.provisional {
+        let next = match self.lifecycle.provisional_mut() {
             Some(provisional) => provisional.version_after(version),
             None => mark_version(version + 1, false),
         };
@@ -565,34 +541,6 @@ impl Replica {
         self.shared.replica_count.store(self.replica_count() as u64, Relaxed);
     }
 
-    /// Marks this replica as synchronized and announces it, unless it has already left `Syncing` or
-    /// this peer may not serve.
-    fn mark_synced(&mut self, node: &mut Node, now: Instant) {
-        let fits = self.check_schemas() && self.check_limit(node);
-        let is_new = self.shared.sync_state.send_if_modified(|state| {
-            let is_new = *state == SyncState::Syncing && self.is_admitted && fits;
-            if is_new {
-                *state = SyncState::Synced;
-            }
-            is_new
-        });
-        if is_new {
-            if !self.is_provisional() {
-                self.lapsed = LapsedKeys::default();
-            }
-            // Writes in flight during the copy may have reached neither this replica nor its
-            // source.
-            self.next_round_at = now + FIRST_ROUND_DELAY;
-            self.shared
-                .storage
-                .history()
-                .iter()
-                .for_each(|history| history.mark_complete_from(self.highest_version));
-            let peers: Vec<PeerId> = self.members.keys().copied().collect();
-            peers.into_iter().for_each(|peer| self.announce(node, peer, false, now));
-        }
-    }
-
     /// Merges the causal states imported from other regions, and responds to requests for this
     /// replica's causal state.
     pub(super) fn exchange_causal_state(&mut self, contiguous: &Contiguous, now: Instant) {
@@ -630,7 +578,7 @@ impl Replica {
         if now < self.wake_at {
             return;
         }
-        if self.shared.is_refused.load(Relaxed) {
+        if self.lifecycle.is_refused() {
             self.wake_at = now + ROUND_INTERVAL;
             return;
         }
@@ -667,7 +615,7 @@ impl Replica {
             Role::NotReplica => false,
         });
         // An idle replica sleeps until its next periodic round.
-        let pause = match (self.shared.is_synced(), has_work) {
+        let pause = match (self.lifecycle.is_synced(), has_work) {
             (false, _) => PROBE_INTERVAL,
             (true, true) => TICK,
             (true, false) => ROUND_INTERVAL,
@@ -730,47 +678,5 @@ impl Replica {
             }
         }
         targets.into_iter().for_each(|peer| self.announce(node, peer, true, now));
-    }
-
-    /// Becomes synchronized if this replica has copied from another, or is the first.
-    fn try_open(&mut self, node: &mut Node, now: Now) {
-        if !self.is_admitted || *self.shared.sync_state.borrow() != SyncState::Syncing {
-            return;
-        }
-        let is_source =
-            |member: &MemberState| member.role == Role::Synced && member.reconciled_at.is_some();
-        if !self.members.values().any(is_source) && !self.can_bootstrap(node, now.at) {
-            return;
-        }
-        let has_authority = self.members.values().any(|it| is_source(it) && self.is_authority(it));
-        let is_alone = !has_authority && (self.replica_count() == 0 || self.awaits_region());
-        let is_alone = is_alone && !Bug::TrustsSilence.is(self.bugs);
-        // A causal write replaces only what its writer has seen, whatever its version.
-        let is_provisional = is_alone && !self.shared.storage.is_causal();
-        self.provisional = is_provisional.then(|| Provisional::new(self.highest_version, now));
-        self.mark_synced(node, now.at);
-    }
-
-    /// Returns whether this replica may declare itself synchronized, because no other replica can
-    /// be.
-    fn can_bootstrap(&self, node: &Node, now: Instant) -> bool {
-        if Bug::SyncsWithoutAsking.is(self.bugs) && !self.has_met_synced {
-            return true;
-        }
-        let own_id = node.origin().peer;
-        // Members that have not noticed a crash yet still send to this address.
-        let has_heard_member = || node.stats().drops[DropReason::Unproven as usize] > 0;
-        let earliest = match (node.joined(), node.expects_others() || has_heard_member()) {
-            (true, _) => self.member_joined_at + BOOTSTRAP_DELAY,
-            (false, true) => self.member_joined_at + UNJOINED_BOOTSTRAP_DELAY,
-            (false, false) => self.started_at + GREETING_WAIT,
-        };
-        now >= earliest
-            && self.members.iter().all(|(&peer, member)| match member.role {
-                Role::Unknown | Role::Synced => false,
-                Role::NotReplica => true,
-                // It may have some values of replicas that have since exited, so copy those first.
-                Role::Syncing => own_id < peer && member.reconciled_at.is_some(),
-            })
     }
 }

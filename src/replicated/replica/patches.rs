@@ -25,7 +25,7 @@ impl Replica {
     /// Tells a member whether to send patches.
     pub(super) fn announce_patches(&self, node: &mut Node, to: PeerId, now: Instant) {
         if self.is_ordered && !Bug::SendsPlainContexts.is(self.bugs) {
-            let accepts = self.shared.is_synced() && now >= self.refuses_patches_until;
+            let accepts = self.lifecycle.is_synced() && now >= self.refuses_patches_until;
             self.send(node, to, &Message::Patches { accepts }, now);
         }
     }
@@ -75,7 +75,8 @@ impl Replica {
             return Some(self.apply_record(dot, &ValueRecord { change, ..record }, delivery));
         }
         let stamp = Stamp { version: record.version, origin: dot.origin };
-        if self.shared.is_synced() && self.stored(record.key).is_some_and(|it| it.stamp >= stamp) {
+        if self.lifecycle.is_synced() && self.stored(record.key).is_some_and(|it| it.stamp >= stamp)
+        {
             return Some(true);
         }
         (self.refuses_patches_until, self.must_announce) = (delivery.now + REFUSAL, true);

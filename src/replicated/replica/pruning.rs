@@ -109,7 +109,7 @@ impl Replica {
     /// Starts or continues a sweep, if that is due.
     pub(super) fn drive_pruning(&mut self, node: &Node, now: Now) {
         // A member's release is unknown until a round with it has run.
-        let is_ready = self.shared.is_synced() && !self.may_lack_values();
+        let is_ready = self.lifecycle.is_synced() && !self.may_lack_values();
         let Pruning { retention, sweep, next_at, reached } = &mut self.pruning;
         let is_needed = self.context.writer_count() > retention.writers / SWEPT_FROM_DIVISOR
             || self.shared.is_merged && self.shared.storage.len() >= SHARES_REPORTED

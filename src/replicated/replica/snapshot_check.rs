@@ -6,7 +6,6 @@
 //! cannot copy from this one.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::Relaxed;
 
 use weft_proto::id::PeerId;
 use weft_proto::node::Node;
@@ -16,8 +15,8 @@ use super::{Replica, Role};
 use crate::log;
 use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::entry::Entry;
+use crate::replicated::lifecycle::{Event, Failure};
 use crate::replicated::message::Message;
-use crate::replicated::namespace::SyncState;
 use crate::replicated::storage::LEAVES;
 
 impl Replica {
@@ -80,10 +79,8 @@ impl Replica {
     /// Stops serving for good, and tells the other replicas not to wait for this one.
     pub(super) fn refuse(&mut self, node: &mut Node, reason: String, now: Instant) {
         let namespace = self.shared.name.to_string();
-        self.shared.sync_state.send_replace(SyncState::Refused(reason.as_str().into()));
-        self.shared.is_refused.store(true, Relaxed);
+        self.transition(Event::Failed(Failure::Refused(reason.as_str().into())));
         log::error!(namespace, "{reason}");
-        self.end_provisional(now);
         self.was_cleared = true;
         for &peer in self.members.keys() {
             self.send(node, peer, &Message::NotReplica, now);
