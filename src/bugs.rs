@@ -77,6 +77,10 @@ pub(crate) enum Bug {
     TrustsTwigs,
     /// Applies a patch to the current value, whichever write has set it.
     PatchesAnyBase,
+    /// Takes a checkpoint although storage has only a part of a local batch.
+    CutsInBatch,
+    /// Takes a checkpoint during anti-entropy.
+    CutsInRepair,
 
     // In gateways.
     /// Values pass through regions that they do not name, as invalidations do.
@@ -114,6 +118,8 @@ pub(crate) enum Bug {
     NoteTrusted,
     YouthUntold,
 }
+
+const _: () = assert!((Bug::YouthUntold as u32) < u64::BITS, "the last bug needs a bit in `Bugs`");
 
 impl Bug {
     /// Returns whether this bug is among the injected ones.

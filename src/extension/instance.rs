@@ -88,6 +88,10 @@ impl Instance {
         writer.is_some_and(|writer| writer.is_ready(replicas, &self.followed))
     }
 
+    pub(super) fn is_writing(&self) -> bool {
+        self.writer.as_ref().is_some_and(BatchWriter::is_writing)
+    }
+
     pub(super) fn publish(
         &mut self,
         replicas: &mut ReplicaService,

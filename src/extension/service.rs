@@ -135,6 +135,11 @@ impl ExtensionService {
         (0..self.count()).any(|index| self.can_publish(index, replicas))
     }
 
+    /// Returns whether an extension has published only some values of its batch.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.instances.iter().any(Instance::is_writing)
+    }
+
     /// Publishes records of an extension's batch, and returns their number. Changes count as that
     /// extension's own until [`end_publishing`](Self::end_publishing).
     pub(crate) fn publish(

@@ -59,7 +59,9 @@ use crate::ops::{
 };
 use crate::publish::{FeedQueue, Membership, Publisher};
 use crate::registry::{KeyRequest, Registry};
-use crate::replicated::{ReplicaTable, ReplicatedBuilder, ReplicatedState};
+use crate::replicated::{
+    Checkpoint, ReplicaTable, ReplicatedBuilder, ReplicatedError, ReplicatedState,
+};
 pub use crate::run::{Multicast, StartError};
 use crate::runtime::Runtime;
 pub use crate::seeds::{InvalidSeed, SeedSpec};
@@ -291,6 +293,32 @@ impl Mesh {
         let Inner { replicas, publisher, profile, .. } = &*self.inner;
         ReplicatedBuilder::new(namespace, Arc::new(codec), Arc::clone(replicas), publisher.clone())
             .written_in(profile.region.as_str())
+    }
+
+    /// Captures the values of open replicated namespaces at one moment, to save them in snapshot
+    /// files while writes continue. Returns one result for each name, in order.
+    ///
+    /// The moment is between this peer's batches, and between the groups of any extension. If a
+    /// replica is recovering missed writes, the call waits for up to 30 seconds, and then logs a
+    /// warning and captures the values as they are. It also works after [`leave`](Self::leave).
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: weft::Mesh) -> Result<(), Box<dyn std::error::Error>> {
+    /// let carts = mesh.checkpoint(&["carts"]).await.remove(0)?;
+    /// tokio::task::spawn_blocking(move || carts.write_to("/var/lib/shop/carts")).await??;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`ReplicatedError::Unavailable`] if the namespace is not open and synchronised, or its
+    ///   previous checkpoint still exists.
+    /// - [`ReplicatedError::Over`] if the mesh has failed, or stopped in the middle of a batch.
+    pub async fn checkpoint(
+        &self,
+        namespaces: &[&str],
+    ) -> Vec<Result<Checkpoint, ReplicatedError>> {
+        Checkpoint::request(&self.inner.replicas, &self.inner.publisher, namespaces).await
     }
 
     /// Opens an [extension](crate::extension), which connects to those of the same name on other

@@ -163,6 +163,9 @@ impl Peer {
         // Must come first, so that a newly opened namespace sees every record from here on.
         self.replicas.begin_iteration(&self.node, now.at);
         self.extensions.begin_iteration(&mut self.replicas, &self.node, now.at);
+        if self.replicas.awaits_checkpoint() {
+            self.replicas.take_checkpoints(&self.node, self.extensions.is_writing(), now.at);
+        }
         self.traced_keys.begin_iteration(&mut self.node, &self.registry);
         self.receive(now, driver);
         self.key_requests.update(&mut self.node, &self.registry.key_requests, now);
@@ -212,6 +215,7 @@ impl Peer {
     /// get [`WRITE_DRAIN_TIMEOUT`] to finish, and are then invalidated.
     pub(crate) fn leave(&mut self, now: Now) {
         self.registry.abandon_doubts();
+        self.replicas.begin_leaving(now.at);
         self.queue.close();
         self.leave_deadline.get_or_insert(now.at + WRITE_DRAIN_TIMEOUT);
     }
@@ -333,6 +337,7 @@ impl Peer {
         if self.leave_deadline.is_some_and(is_done) {
             self.leave_deadline = None;
             self.extensions.begin_leaving();
+            self.replicas.end_writes(self.extensions.is_writing());
             self.node.set_silent_seeds(self.discovery.has_silent_seeds());
             self.node.leave(now);
         }

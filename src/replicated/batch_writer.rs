@@ -85,11 +85,21 @@ impl BatchWriter {
     /// Discards the batch if it allows that, was computed before `resumed_at` and has not begun.
     pub(crate) fn discard_if_before(&mut self, resumed_at: Instant) {
         let is_earlier = |point: ReadPoint| point.at < Duration::from_nanos(resumed_at.as_nanos());
-        let has_begun = self.next_value + self.next_message > 0 || self.fragments.is_some();
-        if self.batch.is_discardable && !has_begun && self.batch.read_point.is_some_and(is_earlier)
+        if self.batch.is_discardable
+            && !self.has_begun()
+            && self.batch.read_point.is_some_and(is_earlier)
         {
             (self.batch, self.is_discarded) = (WriteBatch::default(), true);
         }
+    }
+
+    const fn has_begun(&self) -> bool {
+        self.next_value + self.next_message > 0 || self.fragments.is_some()
+    }
+
+    /// Returns whether some values are published, and others are not.
+    pub(crate) const fn is_writing(&self) -> bool {
+        0 < self.next_value && self.next_value < self.batch.values.len()
     }
 
     pub(crate) const fn is_done(&self) -> bool {
@@ -97,8 +107,11 @@ impl BatchWriter {
     }
 
     /// Returns `false` while the next write is for a replica that would ignore it, because it is
-    /// still looking for a synchronized replica.
+    /// still looking for a synchronized replica, or while a checkpoint delays the batch.
     pub(crate) fn is_ready(&self, service: &ReplicaService, namespaces: &[Followed]) -> bool {
+        if service.delays_batches() && !self.has_begun() {
+            return false;
+        }
         self.batch.values.get(self.next_value).is_none_or(|slot| {
             service.replica(namespaces[slot.namespace].name()).is_some_and(Replica::accepts_values)
         })

@@ -16,12 +16,14 @@ pub(super) struct Budget {
     log_bytes: AtomicUsize,
     pub(super) tombstone_bytes: AtomicUsize,
     pub(super) spare_bytes: AtomicUsize,
+    /// The memory that checkpoints need for the values that have changed since they were taken.
+    pub(super) cut_bytes: AtomicUsize,
 }
 
 impl Default for Budget {
     fn default() -> Self {
-        let (tombstone_bytes, spare_bytes) = Default::default();
-        Self { log_bytes: LOG_BYTES_DEFAULT.into(), tombstone_bytes, spare_bytes }
+        let (tombstone_bytes, spare_bytes, cut_bytes) = Default::default();
+        Self { log_bytes: LOG_BYTES_DEFAULT.into(), tombstone_bytes, spare_bytes, cut_bytes }
     }
 }
 
@@ -32,6 +34,10 @@ impl Budget {
 
     pub(super) fn tombstone_bytes_max(&self) -> usize {
         self.log_bytes.load(Relaxed) / 2
+    }
+
+    pub(super) fn cut_bytes_max(&self) -> usize {
+        self.log_bytes.load(Relaxed)
     }
 
     /// By default, enough for the entries that a follower releases in some tens of milliseconds.

@@ -415,6 +415,9 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// A snapshot file preserves the values when all replicas stop. Load it with
     /// [`ReplicatedBuilder::restore`](crate::ReplicatedBuilder::restore).
     ///
+    /// The values are read while the file is written, so it can have a later write without an
+    /// earlier one. [`Mesh::checkpoint`](crate::Mesh::checkpoint) saves those of one moment.
+    ///
     /// ```no_run
     /// # async fn example(carts: weft::Replicated<String>) -> Result<(), Box<dyn std::error::Error>> {
     /// let snapshot = carts.snapshot().await?;

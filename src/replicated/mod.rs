@@ -42,7 +42,7 @@
 // | `merge` | Conflict resolution strategies |
 // | `meta` | Value metadata |
 // | `residency` | Limits a namespace to named regions |
-// | `snapshot` | Snapshot files |
+// | `snapshot` | Snapshot files and checkpoints |
 // | `error` | Errors |
 // | `audit` | Digests of encoded values |
 // | **Extensions** | |
@@ -69,6 +69,7 @@
 // | `service` | Event-loop state of all replicated namespaces |
 // | `admission` | Whether this peer has joined its mesh, and so may serve |
 // | `replica` | Event-loop state of one namespace: known replicas, anti-entropy schedule |
+// | `lifecycle` | The phases of a replica, from opening to serving or failing |
 // | `causal_context` | The set of records that a replica's values reflect |
 // | `floor` | What remains of the writers that were pruned from it |
 // | `doubtful` | Values that another replica may have deleted before it pruned their writers |
@@ -166,7 +167,7 @@ pub(crate) use self::recovery_check::is_up_to_date;
 pub(crate) use self::residency::Residency;
 pub use self::resolvers::Sibling;
 pub(crate) use self::service::{Published, ReplicaService};
-pub use self::snapshot::Snapshot;
+pub use self::snapshot::{Checkpoint, Snapshot};
 pub use self::write::ReplicatedWrite;
 pub(crate) use self::write_batch::{ReadPoint, WriteBatch};
 pub use weft_proto::clock::vector::{ParseClockError, VectorClock};

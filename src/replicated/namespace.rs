@@ -23,6 +23,7 @@ use super::lifecycle::{Failure, Hold, SyncState};
 use super::remote_writers::RemoteWriters;
 use super::residency::Residency;
 use super::restored_deadlines::RestoredDeadlines;
+use super::snapshot::CheckpointRequests;
 use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
 use crate::registry::Registry;
@@ -147,8 +148,9 @@ pub(super) struct ReplicaShared {
     pub(super) standalone_origin: Origin,
     /// The version of the last write in a standalone mesh, which is also its sequence number.
     pub(super) standalone_version: Mutex<u64>,
-    /// The file of the last snapshot, if that was saved. Locked while one is written.
-    pub(super) snapshot_file: Mutex<Option<SavedFile>>,
+    /// The file of the last snapshot, if that was saved, and the number of its
+    /// [state](super::storage::Changed). Locked while one is written.
+    pub(super) snapshot_file: Mutex<Option<(SavedFile, u64)>>,
     pub(super) restored: Mutex<Restored>,
     /// Whether `sync_state` is a refusal, which spares readers its lock. Relaxed: they take that lock
     /// if it is set.
@@ -314,12 +316,13 @@ pub(crate) struct ReplicaTable {
     /// changes without locking.
     change_count: AtomicU64,
     pub(super) budget: Arc<Budget>,
+    checkpoints: Mutex<CheckpointRequests>,
 }
 
 impl ReplicaTable {
     pub(crate) fn new(registry: Arc<Registry>) -> Arc<Self> {
-        let (state, change_count, budget) = Default::default();
-        Arc::new(Self { registry, state, change_count, budget })
+        let (state, change_count, budget, checkpoints) = Default::default();
+        Arc::new(Self { registry, state, change_count, budget, checkpoints })
     }
 
     /// Returns the registry that holds these namespaces' caches of decoded values.
@@ -361,7 +364,6 @@ impl ReplicaTable {
     }
 
     /// Returns the replica of a namespace, if it is open.
-    #[cfg(feature = "regions")]
     pub(super) fn get(&self, name: &str) -> Option<Arc<ReplicaGuard>> {
         self.lock().replicas.get(name).and_then(Weak::upgrade)
     }
@@ -376,7 +378,11 @@ impl ReplicaTable {
         }
     }
 
-    fn touch(&self) {
+    pub(super) fn checkpoints(&self) -> MutexGuard<'_, CheckpointRequests> {
+        self.checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn touch(&self) {
         self.change_count.fetch_add(1, AcqRel);
     }
 

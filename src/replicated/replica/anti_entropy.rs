@@ -72,6 +72,9 @@ impl Replica {
 
     /// Sends the round's next request, or ends the round.
     pub(super) fn send_request(&mut self, node: &mut Node, now: Instant) {
+        if self.is_round_paused() {
+            return;
+        }
         let is_empty = self.shared.storage.len() == 0;
         let Some(round) = &mut self.round else { return };
         let responder = round.responder.peer;
@@ -146,7 +149,7 @@ impl Replica {
                 self.highest_version = self.highest_version.max(highest_version);
                 if cleared_version > self.shared.storage.cleared_version() {
                     self.shared.storage.clear(cleared_version);
-                    self.was_cleared = true;
+                    (self.was_cleared, self.disordered_at) = (true, Some(now));
                     self.has_unannounced |= self.lifecycle.is_synced();
                     self.on_cleared(cleared_version);
                 }
@@ -287,10 +290,13 @@ impl Replica {
                         (entry, is_watched && !will_arrive(node, entry.dot()))
                     }
                     JoinChange::Removed(entry) => (entry, has_missed && entry.deadline > expiring),
-                    JoinChange::DeadlineChanged(entry) => (entry, false),
+                    JoinChange::DeadlineChanged(entry) => {
+                        return self.changed_hashes.push(entry.hash);
+                    }
                     JoinChange::Overruled => return has_overruled = true,
                 };
                 self.changed_hashes.push(entry.hash);
+                self.disordered_at = Some(now);
                 self.has_unannounced |= is_unannounced;
             },
         );

@@ -36,6 +36,7 @@ impl Replica {
             // A part is missing if it could not be repaired before the writer was declared down.
             if matches!(marker, GroupMarker::End { count } if count <= group.count) {
                 self.apply_group(group);
+                self.group_end = Some(dot);
             } else {
                 self.schedule_rounds(delivery.now);
             }
@@ -60,8 +61,15 @@ impl Replica {
     }
 
     /// Returns whether a live writer's group is incomplete. Anti-entropy would copy a part of it.
-    pub(super) fn awaits_group(&self) -> bool {
+    pub(in crate::replicated) fn awaits_group(&self) -> bool {
         self.groups.keys().any(|&origin| self.is_in_mesh(origin))
+    }
+
+    /// Returns whether a group that spans both namespaces has ended only in the other.
+    pub(in crate::replicated) fn lags_in_group(&self, other: &Self) -> bool {
+        let began_before =
+            |end: Dot| self.groups.get(&end.origin).is_some_and(|it| it.start < end.seq);
+        other.group_end.is_some_and(began_before)
     }
 
     /// Drops the groups that can no longer be completed.

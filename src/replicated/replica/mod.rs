@@ -22,6 +22,7 @@ mod opening;
 mod patches;
 mod provisional;
 mod pruning;
+mod settling;
 mod snapshot_check;
 mod verify;
 
@@ -216,6 +217,9 @@ pub(super) struct Replica {
     round: Option<Round>,
     /// The number of the latest round.
     round_number: u32,
+    pauses_rounds: bool,
+    /// When writes may last have taken effect out of order, unless a checkpoint has followed.
+    disordered_at: Option<Instant>,
     /// This peer's ID, which determines the shares that it builds on.
     peer_id: PeerId,
     /// This peer's generation.
@@ -252,6 +256,8 @@ pub(super) struct Replica {
     /// Whether the other replicas have yet to be told of a change in the announcement.
     must_announce: bool,
     groups: OpenGroups,
+    /// The marker that ended the latest group.
+    group_end: Option<Dot>,
     /// Whether `changed_hashes` has keys of records that arrived earlier.
     pub(super) has_applied_group: bool,
     /// The hashes of changed keys, which the cache of decoded values must invalidate.
@@ -297,6 +303,8 @@ impl Replica {
             members: BTreeMap::new(),
             round: None,
             round_number: instance,
+            pauses_rounds: false,
+            disordered_at: None,
             peer_id: origin.peer,
             boot: origin.boot,
             instance,
@@ -316,6 +324,7 @@ impl Replica {
             is_ordered: false,
             must_announce: false,
             groups: OpenGroups::new(),
+            group_end: None,
             has_applied_group: false,
             changed_hashes: Vec::new(),
             was_cleared: false,
@@ -491,7 +500,10 @@ impl Replica {
         }
         let members = self.members.iter().map(|(&peer, member)| Origin { peer, boot: member.boot });
         for member in Vec::from_iter(members.filter(|it| live.get(&it.peer) != Some(&it.boot))) {
-            self.members.remove(&member.peer);
+            // Its last records may arrive after those of a writer that has taken over.
+            if self.members.remove(&member.peer).is_some_and(|it| it.last_write.is_some()) {
+                self.disordered_at = Some(now);
+            }
             self.end_round(member.peer);
             self.on_member_gone(node, member);
         }
@@ -554,13 +566,14 @@ impl Replica {
         let requests =
             take(&mut *self.shared.state_requests.lock().unwrap_or_else(PoisonError::into_inner));
         for reply in requests {
-            self.catch_up(contiguous);
             // The requester may have been cancelled.
-            let _ = reply.send(CausalState {
-                context: self.context.clone(),
-                highest_version: self.highest_version,
-            });
+            let _ = reply.send(self.causal_state(contiguous));
         }
+    }
+
+    fn causal_state(&mut self, contiguous: &Contiguous) -> CausalState {
+        self.catch_up(contiguous);
+        CausalState { context: self.context.clone(), highest_version: self.highest_version }
     }
 
     /// Returns when [`drive`](Self::drive) has to run next.
@@ -623,8 +636,8 @@ impl Replica {
         let periodic =
             [Some(self.next_round_at), self.unverified.next_at(), self.pruning.next_step_at()];
         let periodic = periodic.into_iter().flatten().filter(|&at| at > now);
-        let timers =
-            self.round.as_ref().map(Round::deadline).into_iter().chain(self.next_ack_wakeup());
+        let round = self.round.as_ref().filter(|_| !self.is_round_paused());
+        let timers = round.map(Round::deadline).into_iter().chain(self.next_ack_wakeup());
         self.wake_at = timers.chain(periodic).fold(now + pause, Instant::min);
     }
 

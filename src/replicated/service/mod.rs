@@ -7,6 +7,7 @@
 //! An iteration of the event loop visits only the namespaces that have a record, a message or a
 //! timer, so its cost does not depend on how many are open.
 
+mod checkpoints;
 mod local_writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,6 +24,7 @@ use weft_proto::wire::batch::{Records, TextPool};
 use weft_proto::wire::record::{RecordKind, split_message};
 use weft_proto::wire::value::ValueRecord;
 
+use self::checkpoints::Checkpoints;
 use super::admission::Admission;
 use super::causal_context::Dot;
 use super::contiguous::Contiguous;
@@ -134,6 +136,7 @@ pub(crate) struct ReplicaService {
     /// The first record of the latest local write that has a sequence number.
     write_start: Option<Dot>,
     text_pool: TextPool,
+    checkpoints: Checkpoints,
     pub(crate) retention: Retention,
     pub(crate) bugs: Bugs,
 }
@@ -162,6 +165,7 @@ impl ReplicaService {
             batch: None,
             write_start: None,
             text_pool: TextPool::default(),
+            checkpoints: Checkpoints::default(),
             retention: Retention::default(),
             bugs: Bugs::default(),
         }
@@ -179,6 +183,7 @@ impl ReplicaService {
             return;
         }
         self.last_change_count = change_count;
+        self.accept_checkpoints(now);
         self.table.budget.set_log_bytes(node.log_bytes().1);
         let open: BTreeMap<_, _> =
             self.table.all().into_iter().map(|shared| (shared.name.clone(), shared)).collect();
@@ -239,7 +244,7 @@ impl ReplicaService {
 
     /// Returns when the next timer is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.schedule.first().map(|&(at, _)| at)
+        self.schedule.first().map(|&(at, _)| at).into_iter().chain(self.checkpoints.due_at).min()
     }
 
     pub(super) fn replica(&self, name: &Namespace) -> Option<&Replica> {
@@ -304,7 +309,9 @@ impl ReplicaService {
 
     /// Returns whether the service can accept another write.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.fragmented.len() < FRAGMENTED_WRITES_MAX && !self.has_open_batch()
+        self.fragmented.len() < FRAGMENTED_WRITES_MAX
+            && !self.has_open_batch()
+            && !self.delays_batches()
     }
 
     /// Applies local records that have received their sequence numbers, and notifies the writers.
@@ -531,6 +538,7 @@ impl ReplicaService {
 
     /// Stops all replicas and fails the writes in flight. Called when the event loop ends.
     pub(crate) fn stop(&mut self) {
+        self.stop_checkpoints();
         self.in_flight.clear();
         self.fragmented.clear();
         self.batch = None;

@@ -12,8 +12,10 @@
 //! version 2 files is undone by an older file that has the value.
 //! [`unverified_file`](super::unverified_file) keeps its values out of another namespace.
 
+mod checkpoint;
 mod format;
 mod read;
+mod write;
 
 use std::fs;
 use std::io;
@@ -22,31 +24,24 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 
 use weft_proto::id::KeyHasher;
-use weft_proto::rng::mix;
-use weft_proto::wire::bytes::Write as _;
-use weft_proto::wire::value::{RecordRanges, Tags};
 
-use self::format::{
-    CONTEXT, ENTRIES, FORMAT, Header, PRUNED_CONTEXT, PRUNED_VERSION, REPLACED, read_clocks,
-};
+pub use self::checkpoint::Checkpoint;
+pub(super) use self::checkpoint::{CheckpointRequest, CheckpointRequests, warn_of_recovery};
+use self::format::{FORMAT, Header, read_clocks};
 pub(super) use self::read::restore;
 use self::read::{aged, read_body};
-use super::causal_context::{CausalState, Dot};
-use super::context_message::put_writer_range;
-use super::message::put_entry;
+use self::write::{Moment, Section};
+use super::causal_context::CausalState;
 use super::namespace::ReplicaGuard;
-use super::storage::LEAVES;
 use crate::log;
-use crate::reserved::is_later_redis_tag;
-use crate::snapshot::{
-    BLOCK_BYTES, Blocks, Format, Owner, SavedFile, Trailer, atomic_file, blocks, put_block,
-};
+use crate::snapshot::{Blocks, Owner, SavedFile, atomic_file, blocks};
 
 /// A snapshot of a replica that is ready to be written to a file.
 ///
 /// Created by [`Replicated::snapshot`](crate::Replicated::snapshot). It does not copy the values,
-/// so the file may include later writes.
-#[derive(Debug)]
+/// so the file may include some later writes and lack others. A [`Checkpoint`] has the values of one
+/// moment.
+#[derive(Clone, Debug)]
 #[must_use = "the snapshot is not saved until you call `write_to`"]
 pub struct Snapshot {
     pub(super) guard: Arc<ReplicaGuard>,
@@ -63,9 +58,7 @@ impl Snapshot {
     #[doc(alias("fingerprint", "checksum"))]
     #[must_use]
     pub fn print(&self) -> u64 {
-        let storage = &self.guard.shared.storage;
-        (0..LEAVES)
-            .fold(self.state.highest_version, |sum, leaf| mix(sum ^ storage.leaf_fingerprint(leaf)))
+        self.guard.shared.storage.fingerprint(self.state.highest_version)
     }
 
     /// Saves the snapshot in `path` and returns the number of values in the file.
@@ -81,27 +74,30 @@ impl Snapshot {
     ///   snapshot of another cluster, region, namespace, codec or merge function. It is left as is.
     /// - Any error from the file system.
     pub fn write_to(&self, path: impl AsRef<Path>) -> io::Result<u64> {
-        let (path, shared) = (path.as_ref(), &self.guard.shared);
+        self.save(path.as_ref(), None)
+    }
+
+    /// Saves the entries of the cut that began at a moment, or else the current ones.
+    fn save(&self, path: &Path, cut: Option<Moment>) -> io::Result<u64> {
+        let shared = &self.guard.shared;
         // Otherwise a slow write could replace the file of a later one.
         let mut saved = shared.snapshot_file.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_cut = cut.is_some();
+        let moment = cut.unwrap_or_else(|| Moment::now(shared, self.guard.registry()));
+        let (section, changed) =
+            (Section { snapshot: self, moment: &moment, is_cut }, &moment.changed);
         // After a failure, the next save finds no file here and writes everything.
-        let (previous, changed) = (saved.take(), shared.storage.take_changed());
-        // All remaining lifetimes are relative to this time, however long the save takes.
-        let (saved_at, now) = read_clocks(self.guard.registry());
-        let header = Header {
-            saved_at,
-            highest_version: self.state.highest_version,
-            cleared_version: shared.storage.cleared_version(),
-        };
-        if let Some((previous, changed)) = previous.zip(changed)
+        if let Some((previous, _)) = saved.take().filter(|&(_, epoch)| epoch == changed.since)
+            && let Some(hashes) = &changed.hashes
             && !shared.needs_backup.load(Relaxed)
             && let Some(file) = previous.reopen(path, shared.storage.bytes() as u64)
         {
-            let elapsed = now.saturating_sub(previous.created_at);
-            *saved = Some(previous.append(&file, &self.hasher, |file| {
-                self.write_changes(file, &header, &changed, (elapsed, now))
-            })?);
-            return Ok(shared.storage.len() as u64);
+            let elapsed = moment.now.saturating_sub(previous.created_at);
+            let file = previous.append(&file, &self.hasher, |file| {
+                section.write_changes(file, hashes.concat(), elapsed)
+            })?;
+            *saved = Some((file, changed.until));
+            return Ok(moment.len as u64);
         }
         let mut is_legacy = false;
         blocks::check_replaceable(path, &FORMAT, &self.hasher, &self.owner, |header, trailer| {
@@ -113,9 +109,8 @@ impl Snapshot {
         }
         self.back_up_if_doubtful(path)?;
         atomic_file::remove_abandoned(path, FORMAT.magic);
-        let (count, file) =
-            SavedFile::create(path, now, |file| self.write_all(file, &header, now))?;
-        *saved = Some(file);
+        let (count, file) = SavedFile::create(path, moment.now, |file| section.write_all(file))?;
+        *saved = Some((file, changed.until));
         Ok(count)
     }
 
@@ -128,7 +123,7 @@ impl Snapshot {
     pub fn compact(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let saved = &self.guard.shared.snapshot_file;
         let appended =
-            saved.lock().unwrap_or_else(PoisonError::into_inner).take_if(|it| it.has_appended());
+            saved.lock().unwrap_or_else(PoisonError::into_inner).take_if(|it| it.0.has_appended());
         appended.map_or(Ok(()), |_| self.write_to(path).map(drop))
     }
 
@@ -189,95 +184,5 @@ impl Snapshot {
             );
         }
         Ok(())
-    }
-
-    fn write_all(&self, file: &mut impl io::Write, header: &Header, now: u64) -> io::Result<u64> {
-        file.write_all(FORMAT.magic)?;
-        put_block(file, &self.hasher, &header.encode(&self.guard.shared.schema))?;
-        let version = self.write_context(file)?;
-        let (count, has_packed) = self.write_entries(file, [(0, u64::MAX)], now)?;
-        let format = if has_packed { FORMAT } else { Format { version, ..FORMAT } };
-        put_block(file, &self.hasher, &Trailer::encode(&format, count, &self.owner))?;
-        Ok(count)
-    }
-
-    /// Writes a further section, except for its trailer, which it returns.
-    fn write_changes(
-        &self,
-        file: &mut impl io::Write,
-        header: &Header,
-        changed: &[u64],
-        (elapsed, now): (u64, u64),
-    ) -> io::Result<Vec<u8>> {
-        put_block(file, &self.hasher, &header.encode(&self.guard.shared.schema))?;
-        let parts = changed.chunks(BLOCK_BYTES / size_of::<u64>());
-        for hashes in parts.chain(changed.is_empty().then_some(changed)) {
-            let mut block = vec![REPLACED];
-            [elapsed].iter().chain(hashes).for_each(|&number| block.put_u64(number));
-            put_block(file, &self.hasher, &block)?;
-        }
-        self.write_context(file)?;
-        let (count, _) = self.write_entries(file, changed.iter().map(|&it| (it, it)), now)?;
-        Ok(Trailer::encode(&FORMAT, count, &self.owner))
-    }
-
-    /// Writes the entries in ascending hash ranges. Returns their number, and whether any has the
-    /// [tag](is_later_redis_tag) that needs the latest format.
-    fn write_entries(
-        &self,
-        file: &mut impl io::Write,
-        ranges: impl IntoIterator<Item = (u64, u64)>,
-        now: u64,
-    ) -> io::Result<(u64, bool)> {
-        /// Entries are taken in groups, because no lock may be held while writing.
-        const GROUP: usize = 64;
-        let (mut count, mut has_packed, mut block) = (0, false, vec![ENTRIES]);
-        let mut entries = Vec::new();
-        for (lo, hi) in ranges {
-            let mut next = Some(lo);
-            while let Some(from) = next.take() {
-                self.guard.shared.storage.walk((from, hi), now, |hash, bucket| {
-                    entries.extend_from_slice(bucket);
-                    next = hash.checked_add(1).filter(|_| entries.len() >= GROUP);
-                    next.is_none()
-                });
-                for entry in entries.drain(..) {
-                    if block.len() >= BLOCK_BYTES {
-                        put_block(file, &self.hasher, &block)?;
-                        block.truncate(1);
-                    }
-                    put_entry(&mut block, &entry, now);
-                    let tags = Tags::read(entry.content().tags).unwrap_or_default();
-                    has_packed |= tags.iter().any(is_later_redis_tag);
-                    count += 1;
-                }
-            }
-        }
-        put_block(file, &self.hasher, &block)?;
-        Ok((count, has_packed))
-    }
-
-    /// Writes the causal context in the earliest format that can hold it, and returns its version.
-    fn write_context(&self, file: &mut impl io::Write) -> io::Result<u8> {
-        let context = &self.state.context;
-        let is_pruned = context.floor.version > 0 || context.awaits_pruning;
-        let mut block = vec![if is_pruned { PRUNED_CONTEXT } else { CONTEXT }];
-        if is_pruned {
-            context.floor.encode(&mut block);
-        }
-        let prefix_len = block.len();
-        for range in context.ranges_in(Dot::ALL) {
-            if is_pruned {
-                put_writer_range(&mut block, &range);
-            } else {
-                block.extend(RecordRanges::bytes(&[range.records]));
-            }
-            if block.len() >= BLOCK_BYTES {
-                put_block(file, &self.hasher, &block)?;
-                block.truncate(prefix_len);
-            }
-        }
-        put_block(file, &self.hasher, &block)?;
-        Ok(if is_pruned { PRUNED_VERSION } else { FORMAT.oldest_version })
     }
 }

@@ -11,17 +11,20 @@
 //! shard knows a time before which none of its entries is due. No application code runs under the
 //! locks.
 
+mod cut;
 mod join;
 mod shard;
 
 use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use smallvec::{SmallVec, smallvec};
 use weft_cache::sync::drop_later;
+use weft_proto::rng::mix;
 
+use self::cut::Cut;
 pub(super) use self::join::JoinChange;
 use self::shard::{Position, Shard};
 use super::budget::Budget;
@@ -72,6 +75,20 @@ pub(crate) struct Storage {
     /// In a causal namespace, the number of times that a key gained a concurrent sibling.
     conflicts: Option<AtomicU64>,
     pub(super) pruned_clocks: PrunedClocks,
+    cut: Mutex<Cut>,
+    /// Spares writes that lock. Relaxed: it is set by the thread that writes, or under its lock.
+    has_cut: AtomicBool,
+    /// The number of the state at which the changed hashes were last taken.
+    epoch: Mutex<u64>,
+}
+
+/// The difference between two numbered states of a replica.
+#[derive(Debug, Default)]
+pub(super) struct Changed {
+    pub(super) since: u64,
+    pub(super) until: u64,
+    /// By shard. `None` for the first state, after a `clear`, and if they are too many to list.
+    pub(super) hashes: Option<Vec<Vec<u64>>>,
 }
 
 pub(super) const fn leaf_of(hash: u64) -> usize {
@@ -104,6 +121,9 @@ impl Storage {
             followers: Followers::default(),
             conflicts: None,
             pruned_clocks: PrunedClocks::default(),
+            cut: Mutex::default(),
+            has_cut: AtomicBool::new(false),
+            epoch: Mutex::default(),
         }
     }
 
@@ -228,6 +248,7 @@ impl Storage {
             for entry in before {
                 fingerprint_delta ^= self.untrack(entry);
             }
+            self.keep(hash, before);
             shard.replace(hash, position, after, fingerprint_delta);
         }
         result
@@ -276,6 +297,7 @@ impl Storage {
             }
             self.schedule(&entry);
             let fingerprint_delta = entry.fingerprint() ^ stored.fingerprint();
+            self.keep(entry.hash, std::slice::from_ref(stored));
             return Ok(Some(shard.swap(&position, entry, fingerprint_delta)));
         }
         // Neither does a new key.
@@ -288,6 +310,7 @@ impl Storage {
                 self.followers.set(&entry);
             }
             let fingerprint = self.track(&entry);
+            self.keep(entry.hash, &[]);
             shard.replace(entry.hash, position, smallvec![entry], fingerprint);
             return Ok(None);
         }
@@ -330,11 +353,11 @@ impl Storage {
             return;
         }
         // Few entries survive, so rebuilding is cheaper than removing the others one by one.
-        let mut removed = Vec::new();
+        let (mut removed, bytes) = (Vec::new(), self.bytes());
         for index in 0..SHARDS {
             let mut shard = self.write(index);
-            let entries = mem::take(&mut *shard).into_entries();
-            for bucket in entries.chunk_by(|entry, next| entry.hash == next.hash) {
+            let old = self.take_shard(index, &mut shard, bytes);
+            for bucket in old.buckets() {
                 for entry in bucket {
                     self.untrack(entry);
                 }
@@ -347,7 +370,7 @@ impl Storage {
                     shard.replace(hash, position, kept, fingerprint);
                 }
             }
-            removed.push(entries);
+            removed.push(old);
         }
         // Freeing a million values would stall the event loop.
         drop_later(removed);
@@ -359,20 +382,20 @@ impl Storage {
             return false;
         }
         self.count.store(0, Relaxed);
-        self.bytes.store(0, Relaxed);
+        let bytes = self.bytes.swap(0, Relaxed);
         self.release_tombstones();
-        drop_later(Vec::from_iter((0..SHARDS).map(|index| mem::take(&mut *self.write(index)))));
+        let take = |index| self.take_shard(index, &mut self.write(index), bytes);
+        drop_later(Vec::from_iter((0..SHARDS).map(take)));
         true
     }
 
-    /// Returns the sorted hashes whose values have changed since the last call. Returns `None` at the
-    /// first call, after a `clear`, and if they are too many to list.
-    pub(super) fn take_changed(&self) -> Option<Vec<u64>> {
+    /// Returns the hashes whose values have changed since the last call.
+    pub(super) fn take_changed(&self) -> Changed {
+        let mut epoch = self.epoch.lock().unwrap_or_else(PoisonError::into_inner);
         let lists = Vec::from_iter((0..SHARDS).map(|index| self.write(index).take_changed()));
-        let mut hashes = lists.into_iter().collect::<Option<Vec<_>>>()?.concat();
-        hashes.sort_unstable();
-        hashes.dedup();
-        Some(hashes)
+        let since = *epoch;
+        *epoch += u64::from(!lists.iter().all(|list| list.as_ref().is_some_and(Vec::is_empty)));
+        Changed { since, until: *epoch, hashes: lists.into_iter().collect() }
     }
 
     pub(super) fn keep_tombstones(&self, keeps: bool) {
@@ -431,9 +454,10 @@ impl Storage {
         due <= now
     }
 
-    /// Returns the fingerprint of a leaf.
-    pub(super) fn leaf_fingerprint(&self, leaf: usize) -> u64 {
-        self.leaf_fingerprints(leaf / LEAVES_PER_SHARD)[leaf % LEAVES_PER_SHARD]
+    /// Returns a fingerprint of all values and `seed`.
+    pub(super) fn fingerprint(&self, seed: u64) -> u64 {
+        let leaves = (0..SHARDS).flat_map(|group| self.leaf_fingerprints(group));
+        leaves.fold(seed, |sum, leaf| mix(sum ^ leaf))
     }
 
     /// Returns the fingerprints of the leaves in one of the 64 groups.
@@ -547,7 +571,6 @@ mod tests {
 
     use proptest::prelude::*;
     use weft_proto::id::{Boot, Origin, PeerId};
-    use weft_proto::rng::mix;
 
     use super::*;
     use crate::replicated::entry::Content;

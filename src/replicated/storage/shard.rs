@@ -250,9 +250,9 @@ impl Shard {
         fingerprints[leaf_of(hash) % LEAVES_PER_SHARD] ^= delta;
     }
 
-    /// Returns all entries, in order.
-    pub(super) fn into_entries(self) -> Vec<Entry> {
-        self.chunks.into_iter().flatten().collect()
+    /// Returns the entries of each hash, in order.
+    pub(super) fn buckets(&self) -> impl Iterator<Item = &[Entry]> {
+        self.chunks.iter().flat_map(|chunk| chunk.chunk_by(|entry, next| entry.hash == next.hash))
     }
 
     pub(super) fn fingerprints(&self) -> [u64; LEAVES_PER_SHARD] {

@@ -10,6 +10,7 @@ mod batches;
 mod broker_outages;
 mod catching_up;
 mod causal_losses;
+mod checkpoints;
 mod cut_links;
 mod deadlines;
 mod departed_writers;

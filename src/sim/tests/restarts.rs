@@ -19,12 +19,16 @@ const LIMIT: usize = 1 << 20;
 type Replica = Replicated<Vec<u8>>;
 
 /// Returns the options of the peer on `host`. Host 0 has no seed, and is the seed of the others.
-fn options(host: usize) -> StartOptions {
+pub(super) fn options(host: usize) -> StartOptions {
     let seeds = Some(if host == 0 { vec![] } else { vec![0] });
     StartOptions { host: Some(host), seeds, ..StartOptions::new(format!("peer-{host}")) }
 }
 
-fn start(sim: &mut Sim, options: StartOptions, snapshot: Option<&Path>) -> (PeerAt, Replica) {
+pub(super) fn start(
+    sim: &mut Sim,
+    options: StartOptions,
+    snapshot: Option<&Path>,
+) -> (PeerAt, Replica) {
     let peer = sim.start_with(options);
     let replica = match snapshot {
         Some(path) => sim.replicated_from(peer, "carts", LIMIT, path).unwrap(),
@@ -33,30 +37,34 @@ fn start(sim: &mut Sim, options: StartOptions, snapshot: Option<&Path>) -> (Peer
     (peer, replica)
 }
 
-fn open(sim: &mut Sim, options: StartOptions, snapshot: Option<&Path>) -> (PeerAt, Replica) {
+pub(super) fn open(
+    sim: &mut Sim,
+    options: StartOptions,
+    snapshot: Option<&Path>,
+) -> (PeerAt, Replica) {
     let (peer, replica) = start(sim, options, snapshot);
     sim.run_until("the replica opens", MINUTE, |_| replica.state().is_whole);
     (peer, replica)
 }
 
 /// Returns two replicas that have run long enough for every retry to have backed off.
-fn pair() -> (Sim, [(PeerAt, Replica); 2]) {
+pub(super) fn pair() -> (Sim, [(PeerAt, Replica); 2]) {
     let mut sim = Sim::new(1);
     let pair = [0, 1].map(|host| open(&mut sim, options(host), None));
     sim.run_for(MINUTE);
     (sim, pair)
 }
 
-fn stop(sim: &mut Sim, peer: PeerAt) {
+pub(super) fn stop(sim: &mut Sim, peer: PeerAt) {
     sim.leave(peer);
     sim.run_until("the peer exits", MINUTE, |sim| !sim.is_alive(peer));
 }
 
-fn save(sim: &mut Sim, peer: PeerAt, replica: &Replica, path: &Path) {
+pub(super) fn save(sim: &mut Sim, peer: PeerAt, replica: &Replica, path: &Path) {
     finish(sim, peer, replica.snapshot()).unwrap().write_to(path).unwrap();
 }
 
-fn values<const N: usize>(replica: &Replica, keys: [&str; N]) -> [String; N] {
+pub(super) fn values<const N: usize>(replica: &Replica, keys: [&str; N]) -> [String; N] {
     keys.map(|key| get(replica, key).unwrap_or_default())
 }
 
