@@ -125,6 +125,13 @@ impl Extension {
         self.followed.iter().for_each(|(followed, _)| followed.remember_deletions(remembers));
     }
 
+    /// Returns the version above which a namespace that opened alone had seen no write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn provisional_version(&self, namespace: usize) -> u64 {
+        self.followed.get(namespace).map_or(0, |(followed, _)| followed.provisional_version())
+    }
+
     /// Returns the time on the mesh's monotonic clock, which includes time spent suspended.
     #[must_use]
     pub fn now(&self) -> Duration {

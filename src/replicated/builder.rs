@@ -397,6 +397,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             limit: limit.unwrap_or(LIMIT_BYTES_DEFAULT),
             storage,
             sync_state: watch::Sender::new(sync_state),
+            provisional_version: 0.into(),
             replica_count: 0.into(),
             is_recovering: false.into(),
             has_readers: (!decoded.is_empty()).into(),

@@ -69,6 +69,8 @@ pub(super) struct CausalContext {
 pub(super) struct CausalState {
     pub(super) context: CausalContext,
     pub(super) highest_version: u64,
+    /// After an unfinished copy, the version above which the replica has only some values.
+    pub(super) partial_above: Option<u64>,
 }
 
 impl Dot {
@@ -103,6 +105,11 @@ impl CausalContext {
     /// Returns whether a write that counts as unseen may have been seen and pruned.
     pub(super) fn may_have_pruned(&self, dot: Dot, version: u64) -> bool {
         self.floor.covers(dot.origin, version) && !self.lists(dot)
+    }
+
+    /// Returns whether a snapshot must record the floor and the ages of writers.
+    pub(super) const fn is_pruned(&self) -> bool {
+        self.floor.version > 0 || self.awaits_pruning
     }
 
     pub(super) fn writer_count(&self) -> usize {

@@ -186,7 +186,8 @@ pub(crate) async fn respond(
             vec![Message::Reopened { round }]
         }
         Message::ContextRequest { .. } | Message::SpanRequest { .. } => {
-            let Ok(CausalState { context, highest_version }) = replica.causal_state().await else {
+            let Ok(CausalState { context, highest_version, .. }) = replica.causal_state().await
+            else {
                 return Vec::new();
             };
             // The remote gateway takes a completed round as proof that it lacks nothing.
@@ -241,7 +242,7 @@ impl CrossRegionRound {
         let mut sync_state = replica.shared().sync_state.subscribe();
         let state = sync_state.wait_for(|sync_state| *sync_state != SyncState::Syncing).await;
         drop(state.ok().filter(|sync_state| matches!(**sync_state, SyncState::Synced(_)))?);
-        let CausalState { context, highest_version } = replica.causal_state().await.ok()?;
+        let CausalState { context, highest_version, .. } = replica.causal_state().await.ok()?;
         let responder = Origin { peer: PeerId(0), boot: Boot(0) };
         // Truncation is fine: any number that was not used recently will do.
         let number = replica.now() as u32;
@@ -476,8 +477,11 @@ impl CrossRegionRound {
             // Those writes would arrive below the floor. The next round merges it.
             context.floor = Floor::default();
         }
-        self.replica
-            .import_causal_state(CausalState { context, highest_version: self.highest_version });
+        self.replica.import_causal_state(CausalState {
+            context,
+            highest_version: self.highest_version,
+            partial_above: None,
+        });
     }
 }
 

@@ -63,6 +63,13 @@ impl Entry {
         entry::prefetch(&self.0, PREFETCHED_KEY_BYTES);
     }
 
+    /// Returns the version of the write, or zero for an entry that no replica has.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.0.header.header.stamp.version
+    }
+
     /// Returns the key.
     #[inline]
     #[must_use]

@@ -1,6 +1,7 @@
 //! An extension's access to a replica that it follows.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use weft_proto::id::Namespace;
@@ -78,6 +79,10 @@ impl Followed {
 
     pub(crate) fn remember_deletions(&self, remembers: bool) {
         self.0.storage.keep_tombstones(remembers);
+    }
+
+    pub(crate) fn provisional_version(&self) -> u64 {
+        self.0.provisional_version.load(Relaxed)
     }
 
     /// Returns why the replica has stopped serving, if it has.

@@ -18,8 +18,7 @@ use super::crdt::OwnShares;
 use super::doubtful::Doubtful;
 use super::error::ReplicatedError;
 use super::history::History;
-use super::lapsed::LapsedKeys;
-use super::lifecycle::{Failure, Hold, SyncState};
+use super::lifecycle::{Failure, Hold, Inheritance, SyncState};
 use super::remote_writers::RemoteWriters;
 use super::residency::Residency;
 use super::restored_deadlines::RestoredDeadlines;
@@ -50,7 +49,7 @@ impl Problem {
 pub(super) struct Restored {
     pub(super) state: CausalState,
     pub(super) deadlines: RestoredDeadlines,
-    pub(super) lapsed: LapsedKeys,
+    pub(super) inherited: Inheritance,
     pub(super) unverified_file: Option<UnverifiedFile>,
 }
 
@@ -106,6 +105,9 @@ pub(super) struct ReplicaShared {
     pub(super) lacked_bytes: AtomicUsize,
     pub(super) storage: Storage,
     pub(super) sync_state: watch::Sender<SyncState>,
+    /// The last value of the [provisional](super::lifecycle::Provisional) counter, or zero. Relaxed:
+    /// an extension reads it after taking the changes from its inbox.
+    pub(super) provisional_version: AtomicU64,
     /// The number of other live replicas.
     pub(super) replica_count: AtomicU64,
     /// Whether another replica may have values that this one missed, until anti-entropy has run.

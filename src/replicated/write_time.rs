@@ -57,6 +57,19 @@ pub(super) fn time_tag_len(tags: &[u8]) -> usize {
     if tags.starts_with(TAG_START) { TAG_BYTES } else { 0 }
 }
 
+/// Returns encoded tags whose time tag, if any, belongs to `version`.
+pub(super) fn with_version(tags: &[u8], version: u64) -> Vec<u8> {
+    match tags.strip_prefix(TAG_START).and_then(|rest| rest.get(size_of::<u32>()..)) {
+        Some(rest) => [TAG_START, &version.to_le_bytes()[..4], rest].concat(),
+        None => tags.to_vec(),
+    }
+}
+
+/// Returns the ordinary version at which a generation began, or zero if that is unknown.
+pub(super) const fn start_version(boot: u64) -> u64 {
+    if boot < BOOT_TIME_MAX { (boot / 1_000) << VERSION_SHIFT } else { 0 }
+}
+
 /// Returns the ordinary version that corresponds to the time of a write, given its own version, its
 /// writer's generation and its encoded tags.
 pub(super) fn written_version(version: u64, boot: u64, tags: &[u8]) -> u64 {
@@ -66,9 +79,7 @@ pub(super) fn written_version(version: u64, boot: u64, tags: &[u8]) -> u64 {
     match tagged.and_then(<[u8]>::first_chunk::<TIME_BYTES>) {
         Some(&[a, b, c, d, e, f]) => u64::from_le_bytes([a, b, c, d, e, f, 0, 0]) << VERSION_SHIFT,
         // The writes of extensions have no tag, but they are no older than their process.
-        None if version < ORDINARY_VERSION_MIN && boot < BOOT_TIME_MAX => {
-            version.max((boot / 1_000) << VERSION_SHIFT)
-        }
+        None if version < ORDINARY_VERSION_MIN => version.max(start_version(boot)),
         None => version,
     }
 }

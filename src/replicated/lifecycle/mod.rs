@@ -23,9 +23,8 @@ use std::time::Duration;
 
 use weft_proto::time::{Instant, Now};
 
-pub(super) use self::provisional::{Provisional, VERSIONS_PER_SECOND};
+pub(super) use self::provisional::{Inheritance, Provisional, VERSIONS_PER_SECOND};
 use super::expiry::mark_version;
-use super::lapsed::LapsedKeys;
 
 /// The phase of a replica as its handles see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,18 +62,19 @@ pub(super) enum Failure {
 /// An input of the state machine. One that does not apply to the current phase has no effect.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
-    /// The replica has copied from a synchronized one, or is the first of several.
+    /// The replica has completed a round of anti-entropy, and this is its highest version.
+    Compared(u64),
+    /// It has copied from a synchronized one, or is the first of several.
     Opened,
     /// It has found no replica that is sure to have all values.
-    OpenedAlone {
-        highest_version: u64,
-        now: Now,
-    },
+    OpenedAlone(Now),
     /// It has learned of values that it may lack, when its counter was at `last_version`.
     FellBehind {
         last_version: u64,
         now: Instant,
     },
+    /// It has found a replica from which to copy them.
+    FoundSource,
     /// Its writes have waited too long for the copy.
     Overdue,
     /// It has nothing more to copy, but may still lack values.
@@ -100,7 +100,7 @@ pub(super) struct Encounters {
 
 #[derive(Debug)]
 enum Phase {
-    Syncing(LapsedKeys),
+    Syncing(Inheritance),
     Provisional(Provisional),
     /// The replica is provisional, and its writes wait until it has copied the values of others.
     Holding(Provisional, Holding),
@@ -113,6 +113,7 @@ struct Holding {
     since: Instant,
     /// The replica's own last version.
     last_version: u64,
+    has_source: bool,
     is_overdue: bool,
 }
 
@@ -133,9 +134,9 @@ impl SyncState {
 }
 
 impl Lifecycle {
-    pub(super) fn new(is_restored: bool, lapsed: LapsedKeys) -> Self {
+    pub(super) fn new(is_restored: bool, inherited: Inheritance) -> Self {
         let met = Encounters { restored: is_restored, ..Encounters::default() };
-        Self { phase: Phase::Syncing(lapsed), outdated_before: None, is_restored, met }
+        Self { phase: Phase::Syncing(inherited), outdated_before: None, is_restored, met }
     }
 
     /// Moves to the phase that follows `event`.
@@ -149,15 +150,23 @@ impl Lifecycle {
             (Phase::Syncing(_), Event::Opened) | (Phase::Holding(..), Event::Copied(_)) => {
                 Phase::Synced
             }
-            (Phase::Syncing(lapsed), Event::OpenedAlone { highest_version, now }) => {
-                Phase::Provisional(Provisional::new(highest_version, lapsed, now))
+            (Phase::Syncing(inherited), Event::Compared(whole_version)) => {
+                Phase::Syncing(Inheritance { whole_version, ..inherited })
+            }
+            (Phase::Syncing(inherited), Event::OpenedAlone(now)) => {
+                Phase::Provisional(Provisional::new(inherited, now))
             }
             (Phase::Provisional(provisional), Event::FellBehind { last_version, now }) => {
-                Phase::Holding(provisional, Holding { since: now, last_version, is_overdue: false })
+                let held =
+                    Holding { since: now, last_version, has_source: false, is_overdue: false };
+                Phase::Holding(provisional, held)
             }
             (Phase::Provisional(_), Event::Copied(_)) => {
                 self.outdated_before = None;
                 Phase::Synced
+            }
+            (Phase::Holding(provisional, held), Event::FoundSource) => {
+                Phase::Holding(provisional, Holding { has_source: true, ..held })
             }
             (Phase::Holding(provisional, held), Event::Overdue) => {
                 Phase::Holding(provisional, Holding { is_overdue: true, ..held })
@@ -196,6 +205,11 @@ impl Lifecycle {
     /// Returns since when writes have waited, if they do.
     pub(super) const fn held_since(&self) -> Option<Instant> {
         if let Phase::Holding(_, held) = &self.phase { Some(held.since) } else { None }
+    }
+
+    /// Returns whether writes wait, and a copy has been possible since they began to.
+    pub(super) const fn has_found_source(&self) -> bool {
+        matches!(self.phase, Phase::Holding(_, Holding { has_source: true, .. }))
     }
 
     pub(super) const fn provisional(&self) -> Option<&Provisional> {

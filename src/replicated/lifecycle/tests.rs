@@ -7,7 +7,9 @@ fn event(name: &str) -> Event {
     let now = Now { at, ..Now::default() };
     match name {
         "opened" => Event::Opened,
-        "alone" => Event::OpenedAlone { highest_version: 7, now },
+        "alone" => Event::OpenedAlone(now),
+        "compared" => Event::Compared(7),
+        "source" => Event::FoundSource,
         "behind" => Event::FellBehind { last_version: 7, now: at },
         "overdue" => Event::Overdue,
         "resumed" => Event::Resumed(at),
@@ -19,7 +21,7 @@ fn event(name: &str) -> Event {
 }
 
 fn after(events: &str) -> Lifecycle {
-    let mut lifecycle = Lifecycle::new(false, LapsedKeys::default());
+    let mut lifecycle = Lifecycle::new(false, Inheritance::default());
     events.split_whitespace().for_each(|name| lifecycle.handle(event(name)));
     lifecycle
 }
@@ -55,13 +57,18 @@ fn each_event_leads_from_each_phase_to_its_successor() {
     ] {
         let found = events.split_whitespace().map(|it| phase_after(&format!("{history} {it}")));
         assert_eq!(Vec::from_iter(found), Vec::from_iter(expected.split_whitespace()), "{history}");
+        assert_eq!(phase_after(&format!("{history} compared source")), phase_after(history));
+        assert_eq!(
+            after(&format!("{history} source")).has_found_source(),
+            history.contains("behind")
+        );
     }
 }
 
 #[test]
 fn write_from_before_the_end_of_a_copy_stays_provisional() {
     for end in ["resumed", "copied"] {
-        let mut lifecycle = after("alone behind");
+        let mut lifecycle = after("compared alone behind");
         assert_eq!(lifecycle.next_version(false), Some(8));
         lifecycle.handle(event(end));
         let versions = [999, 1_000].map(|at| lifecycle.outdated_version(Duration::from_nanos(at)));

@@ -106,6 +106,7 @@ impl Replica {
             self.finish_snapshot_check(node, &round, now);
             self.report_doubtful(node, responder, round.doubtful);
             self.context.merge(&round.remote_context);
+            self.transition(Event::Compared(self.highest_version));
             if is_source && self.is_authority(&self.members[&responder]) {
                 self.open(node, Event::Opened, now);
             } else if is_source {
@@ -148,10 +149,9 @@ impl Replica {
                 }
                 self.highest_version = self.highest_version.max(highest_version);
                 if cleared_version > self.shared.storage.cleared_version() {
-                    self.shared.storage.clear(cleared_version);
-                    (self.was_cleared, self.disordered_at) = (true, Some(now));
+                    self.clear(cleared_version, from);
+                    self.disordered_at = Some(now);
                     self.has_unannounced |= self.lifecycle.is_synced();
-                    self.on_cleared(cleared_version);
                 }
                 self.handle_context(page)
             }

@@ -310,9 +310,7 @@ impl Replica {
         };
         let entry = match record.change {
             ValueChange::Clear => {
-                self.shared.storage.clear(record.version);
-                self.was_cleared = true;
-                self.on_cleared(record.version);
+                self.clear(record.version, dot.origin.peer);
                 return true;
             }
             ValueChange::Share { replaced, .. } | ValueChange::Remove { replaced, .. } => {

@@ -10,6 +10,7 @@
 mod acks;
 mod anti_entropy;
 mod apply;
+mod clearing;
 mod compatibility;
 mod doubtful;
 mod generations;
@@ -282,9 +283,9 @@ impl Replica {
         let origin = node.origin();
         // Truncation is fine: any number that was not used recently will do.
         let instance = mix(origin.peer.0 ^ origin.boot.0 ^ mix(now.as_nanos())) as u32 | 1;
-        let Restored { state, deadlines: restored_deadlines, lapsed, unverified_file } =
+        let Restored { state, deadlines: restored_deadlines, inherited, unverified_file } =
             take(&mut *shared.restored.lock().unwrap_or_else(PoisonError::into_inner));
-        let CausalState { context, highest_version } = state;
+        let CausalState { context, highest_version, .. } = state;
         let mut replica = Self {
             spares: Spares::new(Arc::clone(&shared.storage.budget)),
             shared,
@@ -295,7 +296,7 @@ impl Replica {
             dropped: Vec::new(),
             highest_version,
             highest_since: (highest_version, now),
-            lifecycle: Lifecycle::new(highest_version > 0, lapsed),
+            lifecycle: Lifecycle::new(highest_version > 0, inherited),
             is_admitted: false,
             started_at,
             restored_deadlines,
@@ -558,7 +559,7 @@ impl Replica {
     pub(super) fn exchange_causal_state(&mut self, contiguous: &Contiguous, now: Instant) {
         let imported =
             take(&mut *self.shared.imported_states.lock().unwrap_or_else(PoisonError::into_inner));
-        for CausalState { context, highest_version } in imported {
+        for CausalState { context, highest_version, .. } in imported {
             self.context.merge(&context);
             self.highest_version = self.highest_version.max(highest_version);
             self.end_provisional(now);
@@ -573,7 +574,12 @@ impl Replica {
 
     fn causal_state(&mut self, contiguous: &Contiguous) -> CausalState {
         self.catch_up(contiguous);
-        CausalState { context: self.context.clone(), highest_version: self.highest_version }
+        let partial = self.lifecycle.provisional().filter(|it| it.is_partial());
+        CausalState {
+            context: self.context.clone(),
+            highest_version: self.highest_version,
+            partial_above: partial.map(|it| it.counter),
+        }
     }
 
     /// Returns when [`drive`](Self::drive) has to run next.

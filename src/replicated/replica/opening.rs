@@ -50,8 +50,20 @@ impl Replica {
         let is_alone = is_alone && !Bug::TrustsSilence.is(self.bugs);
         // A causal write replaces only what its writer has seen, whatever its version.
         let is_provisional = is_alone && !self.shared.storage.is_causal();
-        let alone = Event::OpenedAlone { highest_version: self.highest_version, now };
-        self.open(node, if is_provisional { alone } else { Event::Opened }, now.at);
+        let has_source = self.members.values().any(is_source);
+        if has_source {
+            // Its records have kept arriving since the round.
+            self.transition(Event::Compared(self.highest_version));
+        }
+        self.open(
+            node,
+            if is_provisional { Event::OpenedAlone(now) } else { Event::Opened },
+            now.at,
+        );
+        self.serve_partial_copy();
+        if self.lifecycle.is_synced() && self.lifecycle.met.synced && !has_source {
+            self.warn_of_partial_copy();
+        }
     }
 
     /// Returns whether this replica may declare itself synchronized, because no other replica can

@@ -3,7 +3,8 @@
 //! Such a *provisional* replica cannot tell a first start from a restart behind a broken link. It
 //! serves at once, but takes its versions from a counter that is below the versions of all writes
 //! that it has not seen. When it learns of such writes, it holds its own until it has copied them,
-//! and then uses ordinary versions. `docs/decisions/replicated.md` has the reasons.
+//! and then uses ordinary versions. If its source fails first, it stays provisional.
+//! `docs/decisions/replicated.md` has the reasons.
 //!
 //! The replicas of a region with a gateway share that state and the counter, until the gateway has
 //! compared the namespace with another region.
@@ -17,9 +18,10 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 use super::{MemberState, Replica, Role};
 use crate::bugs::Bug;
 use crate::log;
-use crate::replicated::expiry::is_deadline_kept;
+use crate::replicated::crdt::field_hash;
+use crate::replicated::expiry::{is_deadline_kept, mark_version};
 use crate::replicated::lapsed::LapsedKeys;
-use crate::replicated::lifecycle::{Event, Provisional, VERSIONS_PER_SECOND};
+use crate::replicated::lifecycle::{Event, Inheritance, Provisional, VERSIONS_PER_SECOND};
 use crate::replicated::write_time::VERSION_SHIFT;
 
 /// How long writes wait for the copy before they are refused. It is also how long a replica waits
@@ -71,17 +73,61 @@ impl Replica {
         Some(version)
     }
 
-    /// Stamps a local write with `version`, or with a lower one if its key has
-    /// [lapsed](crate::replicated::lapsed).
+    /// Stamps a local write with `version`. It gets a higher one if an unfinished copy has brought
+    /// its key, and a lower one if its key has [lapsed](crate::replicated::lapsed).
     #[inline]
-    pub(in crate::replicated) fn stamp(&mut self, text: &mut [u8], version: u64, now: Now) {
-        let has_lapsed = self.lifecycle.provisional().is_some_and(|it| !it.lapsed.is_empty());
-        let lower = has_lapsed.then(|| self.lapsed_version(text, version, now.at));
-        ValueRecord::stamp(text, lower.flatten().unwrap_or(version));
+    pub(in crate::replicated) fn stamp(&mut self, text: &mut [u8], mut version: u64, now: Now) {
+        if let Some(provisional) = self.lifecycle.provisional()
+            && (provisional.is_partial() || !provisional.inherited.lapsed.is_empty())
+        {
+            let lower = self.lapsed_version(text, version, now.at);
+            version = self.copied_version(text, version).or(lower).unwrap_or(version);
+        }
+        ValueRecord::stamp(text, version);
+    }
+
+    /// Returns a version of the second counter, if the write must replace a copied value.
+    fn copied_version(&mut self, text: &[u8], version: u64) -> Option<u64> {
+        let provisional = self.lifecycle.provisional_mut().filter(|it| it.is_partial())?;
+        let record = ValueRecord::read(text)?;
+        let mut hash = self.hasher.hash(record.key).0;
+        if let ValueChange::Share { field, .. } = record.change {
+            hash = field_hash(&self.hasher, hash, field);
+        }
+        let (copied, is_clear) =
+            (version..=provisional.copied, record.change == ValueChange::Clear);
+        let bucket = self.shared.storage.bucket(hash);
+        if !is_clear && !bucket.iter().any(|entry| copied.contains(&entry.stamp.version)) {
+            return None;
+        }
+        provisional.copied = mark_version(provisional.copied + 1, is_deadline_kept(version));
+        if is_clear {
+            provisional.counter = provisional.copied;
+        }
+        self.highest_version = self.highest_version.max(provisional.copied);
+        Some(provisional.copied)
+    }
+
+    /// Lets a provisional replica write beside the values that it has, whatever their versions.
+    pub(super) fn serve_partial_copy(&mut self) {
+        if let Some(provisional) = self.lifecycle.provisional_mut() {
+            provisional.counter = provisional.counter.max(self.shared.storage.cleared_version());
+            provisional.copied = self.highest_version;
+        }
+    }
+
+    pub(super) fn warn_of_partial_copy(&self) {
+        let namespace = self.shared.name.to_string();
+        log::warn!(
+            namespace,
+            "the source of this replica's copy has gone, so it serves only the values that had \
+             arrived; restart or reconnect a replica that has all of them"
+        );
     }
 
     fn lapsed_version(&mut self, text: &[u8], version: u64, now: Instant) -> Option<u64> {
-        let Provisional { lowest, lapsed, .. } = self.lifecycle.provisional_mut()?;
+        let Provisional { lowest, inherited: Inheritance { lapsed, .. }, .. } =
+            self.lifecycle.provisional_mut()?;
         let record = ValueRecord::read(text)?;
         if record.change == ValueChange::Clear || Bug::ReplacesLapsed.is(self.bugs) {
             *lapsed = LapsedKeys::default();
@@ -107,8 +153,10 @@ impl Replica {
         if awaits_region && self.highest_version.saturating_sub(counter) < VERSIONS_PER_SECOND {
             self.follow_counter();
         }
-        let is_behind = |provisional: &Provisional| self.highest_version > provisional.counter;
-        if must_copy || self.lifecycle.provisional().is_some_and(is_behind) {
+        let Some(provisional) = self.lifecycle.provisional() else { return };
+        self.shared.provisional_version.store(provisional.counter, Relaxed);
+        let is_partial = provisional.is_partial();
+        if must_copy || self.highest_version > provisional.counter.max(provisional.copied) {
             self.transition(Event::FellBehind { last_version: counter, now });
         } else if awaits_region && self.is_holding_writes() {
             self.transition(Event::Resumed(now));
@@ -122,6 +170,15 @@ impl Replica {
             && now < held_since + IMPORT_WAIT_MAX;
         let is_overdue = now >= held_since + HOLD_MAX;
         let has_source = must_copy || is_importing || self.shared.region_rounds.load(Relaxed) > 0;
+        // Records from a region that never completes a round must not hold writes again and again.
+        if must_copy || has_source && !is_partial {
+            self.transition(Event::FoundSource);
+        }
+        if is_overdue && !has_source && self.lifecycle.has_found_source() {
+            self.serve_partial_copy();
+            self.warn_of_partial_copy();
+            return self.transition(Event::Resumed(now));
+        }
         if is_overdue && (has_copied || !has_source) {
             return self.end_provisional(now);
         }

@@ -39,7 +39,7 @@ pub(super) const PRUNED_VERSION: u8 = 4;
 pub(super) struct Header {
     /// Wall-clock time.
     pub(super) saved_at: Duration,
-    /// The highest version that the replica knew.
+    /// The highest version that the replica knew, apart from those of an unfinished copy.
     pub(super) highest_version: u64,
     /// The version of the last `clear`.
     pub(super) cleared_version: u64,

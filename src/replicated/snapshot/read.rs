@@ -20,6 +20,7 @@ use crate::replicated::entry::Entry;
 use crate::replicated::expiry::{NEVER, after};
 use crate::replicated::floor::Floor;
 use crate::replicated::lapsed::LapsedKeys;
+use crate::replicated::lifecycle::Inheritance;
 use crate::replicated::message::take_entries;
 use crate::replicated::namespace::Restored;
 use crate::replicated::restored_deadlines::RestoredDeadlines;
@@ -62,6 +63,7 @@ pub(in crate::replicated) fn restore(
     let (wall, now) = read_clocks(registry);
     let age = wall.saturating_sub(header.saved_at);
     let (mut expiring, mut versions, mut records) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut hashes = Vec::new();
     let mut state = read_sections(&mut blocks, (&trailer.sections, schema), now, |entry| {
         if entry.deadline != NEVER {
             expiring.push((entry.hash, entry.dot(), entry.deadline));
@@ -71,6 +73,7 @@ pub(in crate::replicated) fn restore(
             }
         }
         if let Some(entry) = aged(entry, age, now) {
+            hashes.push(entry.hash);
             records.extend((!is_verified).then(|| entry.dot()));
             let _ = storage.put(entry); // Fails only if the file also has a newer write of the key.
         }
@@ -83,7 +86,11 @@ pub(in crate::replicated) fn restore(
     }
     deadlines.advance(storage, &mut state.context, now);
     let unverified_file = (!is_verified).then(|| UnverifiedFile::new(path.to_owned(), records));
-    Ok(Restored { state, deadlines, lapsed: LapsedKeys::new(versions), unverified_file })
+    hashes.sort_unstable();
+    hashes.shrink_to_fit();
+    let (whole_version, lapsed) = (header.highest_version, LapsedKeys::new(versions));
+    let inherited = Inheritance { whole_version, lapsed, hashes };
+    Ok(Restored { state, deadlines, inherited, unverified_file })
 }
 
 /// Shortens an entry's time to live by `age`. Returns `None` if it has then expired.
@@ -138,8 +145,8 @@ pub(super) fn read_body(
     mut visit: impl FnMut(Entry),
 ) -> io::Result<CausalState> {
     let mut state = CausalState {
-        context: CausalContext::default(),
         highest_version: header.highest_version.max(header.cleared_version),
+        ..CausalState::default()
     };
     let mut count = 0;
     loop {
@@ -160,7 +167,7 @@ pub(super) fn read_body(
             ENTRIES => {
                 for entry in take_entries(payload, now).map_err(corrupt)? {
                     count += 1;
-                    // The replica accepted writes while the file was written.
+                    // It came during a live save, or with an unfinished copy.
                     state.highest_version = state.highest_version.max(entry.stamp.version);
                     visit(entry);
                 }

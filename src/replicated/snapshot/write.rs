@@ -88,9 +88,11 @@ impl Section<'_> {
 
     fn write_header(&self, file: &mut impl io::Write) -> io::Result<()> {
         let Snapshot { guard, state, .. } = self.snapshot;
+        // Readers refuse a pruned context that has a version above this one.
+        let partial_above = state.partial_above.filter(|_| !state.context.is_pruned());
         let header = Header {
             saved_at: self.moment.wall,
-            highest_version: state.highest_version,
+            highest_version: partial_above.unwrap_or(state.highest_version),
             cleared_version: self.moment.cleared_version,
         };
         self.put(file, &header.encode(&guard.shared.schema))
@@ -168,7 +170,7 @@ impl Section<'_> {
     /// Writes the causal context in the earliest format that can hold it, and returns its version.
     fn write_context(&self, file: &mut impl io::Write) -> io::Result<u8> {
         let context = &self.snapshot.state.context;
-        let is_pruned = context.floor.version > 0 || context.awaits_pruning;
+        let is_pruned = context.is_pruned();
         let mut block = vec![if is_pruned { PRUNED_CONTEXT } else { CONTEXT }];
         if is_pruned {
             context.floor.encode(&mut block);

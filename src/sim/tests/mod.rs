@@ -28,6 +28,7 @@ mod key_trace;
 mod key_trace_routes;
 mod leaving;
 mod lifecycle;
+mod lone_starters;
 mod patches;
 mod pruning;
 mod repeats;
