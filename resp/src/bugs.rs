@@ -31,6 +31,8 @@ pub(crate) enum Bug {
     IgnoresDeadlines,
     /// Deletes the elements of expired collections while an agent is missing.
     ReclaimsWhilePartitioned,
+    /// Does not restore the headers that a lone starter has removed.
+    ForgetsDisplaced,
     /// Evicts by its own memory limit, whatever those of the others are.
     TrustsOwnLimit,
     /// Does not pass on the messages of agents whose link is broken.

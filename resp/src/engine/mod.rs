@@ -295,6 +295,7 @@ impl Engine {
                 .iter()
                 .chain(self.lasting_refusals())
                 .cloned()
+                .chain(self.keyspace.fallback_finding())
                 .chain(self.format_finding())
                 .collect(),
             ..self.counters.clone()

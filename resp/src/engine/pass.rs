@@ -126,7 +126,12 @@ impl Engine {
         }
 
         self.update_standing(&mut update);
+        self.keyspace.set_seen_versions(|db| self.extension.provisional_version(db));
         self.apply_changes(update.changes, update.is_lagged);
+        if self.is_current() {
+            self.keyspace.restore_displaced();
+            self.announce_changes(None);
+        }
         if self.is_current() && take(&mut self.agreement.is_inheriting) {
             self.inherit_data();
         }

@@ -8,12 +8,16 @@ use std::mem::take;
 use std::time::Duration;
 
 use weft::extension::{ELEMENT_PREFIX, Entry};
+use weft::{Finding, Severity};
 
 use super::collection::AnyCollection;
 use super::layout::{Element, Kind};
 use super::parts::Edit;
 use super::{Keyspace, Ttl};
 use crate::bugs::Bug;
+
+/// How long a value must have been incomplete for a finding. A working copy takes less.
+const REPORTED_AFTER_MS: u64 = 5_000;
 
 /// The header of a large string that waits for its element.
 pub(super) struct Postponed {
@@ -78,6 +82,19 @@ impl Keyspace {
                 self.parts[db].stale.insert(key, (edit, since));
             }
         }
+    }
+
+    /// Reports the values that only the index has.
+    pub(crate) fn fallback_finding(&self) -> Option<Finding> {
+        let postponed = self.postponed.iter().flat_map(|it| it.values().map(|it| it.since));
+        let stale = self.parts.iter().flat_map(|it| it.stale.values().map(|&(_, since)| since));
+        postponed.chain(stale).any(|since| self.now >= since + REPORTED_AFTER_MS).then(|| {
+            let message = "large Redis values have arrived only in part; this agent serves the \
+                           previous ones from memory, and a restart would lose them";
+            let remedy = "first restart or reconnect the agent that has the new values, or save the \
+                          previous ones with `weft redis export`";
+            Finding::new("redis_incomplete", Severity::Warning, message, remedy)
+        })
     }
 
     /// Writes the values again that only the index has had since before a time.

@@ -40,6 +40,7 @@ impl Keyspace {
         let Some((_, id)) = restored else { return false };
         let Some(old) = self.databases[db].remove(key) else { return false };
         let header = Record::owned(key, &id.to_be_bytes(), old.metadata(), old.deadline);
+        header.mark_inherited();
         if !old.base().is_empty() {
             self.journal.write(db, &header, true, self.now);
         }

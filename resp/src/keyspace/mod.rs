@@ -9,6 +9,7 @@ mod collection;
 mod commit;
 mod contents;
 mod database;
+mod displaced;
 mod expiries;
 mod fallback;
 mod hollow;
@@ -123,6 +124,7 @@ pub(crate) struct Keyspace {
     journal: Journal,
     parts: [Parts; DATABASES],
     postponed: [BTreeMap<Box<[u8]>, fallback::Postponed>; DATABASES],
+    displaced: displaced::Displaced,
     expiries: Expiries,
     /// The reads that the leader does not know of yet, and when it was last told.
     reads: RefCell<Vec<Read>>,
@@ -185,6 +187,7 @@ impl Keyspace {
             journal: Journal::new(fastrand::Rng::with_seed(!seed).u64(..)),
             parts: Default::default(),
             postponed: Default::default(),
+            displaced: displaced::Displaced::default(),
             expiries: Expiries::default(),
             reads: RefCell::default(),
             reads_taken_at: 0,

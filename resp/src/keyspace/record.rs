@@ -45,6 +45,11 @@ impl Record {
         }
     }
 
+    /// Returns the version of the write, or zero until the replica has returned it.
+    pub(super) fn version(&self) -> u64 {
+        self.entry.version()
+    }
+
     pub(super) fn prefetch(&self) {
         self.entry.prefetch();
     }

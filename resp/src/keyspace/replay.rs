@@ -90,6 +90,7 @@ impl Keyspace {
     }
 
     pub(super) fn load(&mut self, db: usize, entry: Entry, deadline: Option<Duration>) {
+        self.displaced.observe(db, &entry);
         let Some(metadata) = Metadata::of(&entry) else { return };
         if metadata.is_element {
             let element =

@@ -120,7 +120,11 @@ impl Keyspace {
         // on the other.
         self.journal.write(self.selected, &record, true, self.now);
         self.journal.batch.derive_from(key);
+        let deadline = record.deadline;
         let old = self.databases[self.selected].insert(record, self.now);
+        if let Some(old) = old.as_ref().filter(|old| deadline < old.deadline) {
+            self.displace(self.selected, old);
+        }
         self.undo.record_insertion(self.selected, key, old);
         self.touched.key(self.selected, key);
     }
@@ -167,6 +171,7 @@ impl Keyspace {
 
     /// Removes all keys of a database.
     pub(crate) fn flush(&mut self, db: usize) {
+        self.displace_all(db);
         self.reset(db);
         self.journal.batch.clear(db);
     }
@@ -176,6 +181,7 @@ impl Keyspace {
         if a == b {
             return;
         }
+        [a, b].into_iter().for_each(|db| self.displace_all(db));
         self.databases.swap(a, b);
         self.undo.record_swap(a, b);
         for db in [a, b] {
@@ -255,6 +261,7 @@ impl Keyspace {
             self.on_expiry(db, old, true);
         }
         if let Some((_, id)) = old.collection() {
+            self.displace(db, old);
             self.delete_orphan(db, id);
         }
     }

@@ -48,6 +48,8 @@ pub(super) struct Settings {
     pub(super) second_database: Option<&'static str>,
     /// The file from which to restore database 0.
     pub(super) snapshot: Option<PathBuf>,
+    /// The same for database 1.
+    pub(super) second_snapshot: Option<PathBuf>,
     /// The agents on this many of the first hosts are voters.
     #[cfg(feature = "strong")]
     pub(super) voters: usize,
@@ -154,7 +156,11 @@ impl Cluster {
         let open = |db| {
             let mapped = settings.second_database.filter(|_| db == 1).map(str::to_owned);
             let name = mapped.unwrap_or_else(|| format!("redis{db}"));
-            match settings.snapshot.as_ref().filter(|_| db == 0) {
+            match [&settings.snapshot, &settings.second_snapshot]
+                .into_iter()
+                .nth(db)
+                .and_then(Option::as_ref)
+            {
                 Some(path) => self.sim.replicated_from(peer, &name, DATABASE_BYTES_MAX, path),
                 None => Ok(self.sim.replicated(peer, &name, DATABASE_BYTES_MAX)),
             }
@@ -275,6 +281,11 @@ impl Cluster {
     pub(super) fn critical_finding(&self) -> Option<String> {
         let mut findings = self.agents.values().flat_map(|agent| agent.engine.lasting_refusals());
         findings.find(|it| it.severity == weft::Severity::Critical).map(ToString::to_string)
+    }
+
+    /// Returns whether an agent has a finding with this code.
+    pub(super) fn reports(&self, peer: PeerAt, code: &str) -> bool {
+        self.agents[&peer].engine.stats().findings.iter().any(|finding| finding.code == code)
     }
 
     pub(super) fn now(&self) -> Duration {

@@ -142,9 +142,11 @@ fn previous_values_stay_if_the_source_of_their_successors_dies() {
     let lengths = ["STRLEN string", "HSTRLEN hash short"];
     cluster.run_for(seconds(10));
     assert_eq!(cluster.pipeline(survivor, &lengths), [1_100_000; 2].map(Integer));
+    assert!(cluster.reports(survivor, "redis_incomplete"));
     let successor = cluster.start(cluster.sim.host(leader));
     cluster.converge().unwrap();
     assert_eq!(cluster.pipeline(successor, &lengths), [1_100_000; 2].map(Integer));
+    assert!(!cluster.reports(survivor, "redis_incomplete"));
 }
 
 #[test]

@@ -11,6 +11,7 @@
 //! | `guarantees` | One test for each documented outcome, including the unwelcome ones |
 //! | `outages`, `starts` | One agent or link is in trouble, starts alone or has other settings |
 //! | `consumers` | A shutdown lets the consumers of a queue record their jobs |
+//! | `crashes` | All agents crash during or after saves, and restore snapshots of different ages |
 //! | `order` | Followers show the leader's writes in order, and each transaction whole |
 //! | `atomic` | Atomicity at the limits of the server, and valid databases after a partition |
 //! | `storage` | Packed collections, and the cost of commands on large keys |
@@ -24,6 +25,7 @@ mod atomic;
 mod checkers;
 mod cluster;
 mod consumers;
+mod crashes;
 mod guarantees;
 mod history;
 mod injected_bugs;

@@ -4,8 +4,9 @@ use weft::sim::PeerAt;
 
 use super::cluster::{Cluster, START_UNIX_MS, Settings};
 use super::guarantees::{converged, partition, three_agents};
-use super::seconds;
 use super::value::Value::{Integer, Null};
+use super::{millis, seconds};
+use crate::bugs::Bug;
 use crate::config::{Config, Eviction};
 
 #[test]
@@ -112,8 +113,17 @@ fn restore_alone(
     unseen: &[&str],
     config: Config,
 ) -> (Cluster, [PeerAt; 2]) {
+    restore_alone_with(seen, unseen, config, None)
+}
+
+fn restore_alone_with(
+    seen: &[impl AsRef<str>],
+    unseen: &[&str],
+    config: Config,
+    bug: Option<Bug>,
+) -> (Cluster, [PeerAt; 2]) {
     let mut cluster =
-        Cluster::new(1, 1, Settings { has_seedless_founder: true, ..Settings::default() });
+        Cluster::new(1, 1, Settings { has_seedless_founder: true, bug, ..Settings::default() });
     let (founder, other) = (cluster.agents()[0], cluster.start(1));
     cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
     cluster.pipeline(other, seen);
@@ -122,6 +132,7 @@ fn restore_alone(
     cluster.run_until("the other agent leads", |cluster| cluster.is_settled());
     cluster.pipeline(other, unseen);
     cluster.isolate(&[other]);
+    cluster.run_for(millis(2));
     (cluster.settings.snapshot, cluster.settings.config) = (Some(snapshot.to_path_buf()), config);
     let founder = cluster.start(0);
     cluster.run_until("the founder serves", |cluster| cluster.leaders().len() == 2);
@@ -161,6 +172,48 @@ fn lone_starter_removes_only_the_elements_that_it_has_seen() {
             );
         }
     }
+}
+
+/// A lone starter runs a command on three restored sets, of which the other agent has added to two.
+/// Returns whether those keep the additions for good, while the command applies to the third.
+fn keeps_unseen_elements(command: &str, bug: Option<Bug>) -> bool {
+    let large = format!("SADD large {}", "0".repeat(5_000));
+    let seen = ["SADD packed 0", &large, "SADD quiet 0", "SADD source 9"];
+    let unseen = ["SADD packed 1", "SADD large 1"];
+    let (mut cluster, [founder, other]) =
+        restore_alone_with(&seen, &unseen, Config::default(), bug);
+    cluster.pipeline(founder, &["packed", "large", "quiet"].map(|key| command.replace('$', key)));
+    cluster.run_for(seconds(2));
+    cluster.converge().expect("the agents converge");
+    let reads = ["SISMEMBER packed 1", "SISMEMBER large 1", "TTL packed", "TTL large"];
+    cluster.pipeline(other, &reads) == [1, 1, -1, -1].map(Integer)
+        && cluster.pipeline(other, &["SISMEMBER quiet 0", "TTL quiet"]) != [1, -1].map(Integer)
+}
+
+#[test]
+fn lone_starter_does_not_expire_flush_or_replace_unseen_elements() {
+    for command in [
+        "EXPIRE $ 1",
+        "EXPIRE $ 900",
+        "FLUSHALL",
+        "SWAPDB 0 1",
+        "SET $ text",
+        "SUNIONSTORE $ source",
+        "COPY source $ REPLACE",
+    ] {
+        assert!(keeps_unseen_elements(command, None), "{command}");
+    }
+    assert!(!keeps_unseen_elements("EXPIRE $ 1", Some(Bug::ForgetsDisplaced)));
+}
+
+#[test]
+fn lone_starter_keeps_the_keys_that_it_creates_after_a_flush() {
+    let (mut cluster, [founder, other]) =
+        restore_alone(&["SET old 1"], &["FLUSHDB"], Config::default());
+    cluster.pipeline(founder, &["SET new 1", "XADD stream * f v", "HSET hash f v"]);
+    let dump = cluster.converge().expect("the agents converge");
+    assert!(dump.keys().eq(["hash", "new", "stream"]), "{dump:?}");
+    assert_eq!(cluster.call(other, "XLEN stream"), Integer(1));
 }
 
 #[test]

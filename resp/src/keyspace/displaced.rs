@@ -1,0 +1,157 @@
+//! Gives a restored collection its header back if other agents turn out to have changed it.
+//!
+//! Adding an element does not rewrite the header. A lone starter that replaces or flushes a header,
+//! or shortens its life, would therefore remove elements that it has never seen. It remembers such
+//! headers, and writes one again when an unseen element arrives.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+use weft::extension::Entry;
+
+use super::Keyspace;
+use super::layout::{Kind, split_element_key};
+use super::record::Record;
+use crate::bugs::Bug;
+use crate::config::DATABASES;
+
+/// The most memory for headers, which is enough for about 50,000.
+const BYTES_MAX: usize = 8 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Displaced {
+    /// The headers without their bases, by database and ID.
+    headers: BTreeMap<(usize, u64), Record>,
+    bytes: usize,
+    /// Those whose collections have received an unseen element.
+    contested: BTreeSet<(usize, u64)>,
+    /// For each database, the version above which writes were unseen.
+    seen_versions: [u64; DATABASES],
+    has_met_unseen: bool,
+}
+
+impl Displaced {
+    /// Remembers a header, unless an earlier one is known. Returns `false` at the limit.
+    fn remember(&mut self, db: usize, header: &Record) -> bool {
+        let is_shared = |&(kind, _): &(Kind, u64)| kind != Kind::LargeString;
+        if let Some((_, id)) = header.collection().filter(is_shared)
+            && self.bytes < BYTES_MAX
+        {
+            self.headers.entry((db, id)).or_insert_with(|| {
+                let (key, metadata) = (header.key(), header.metadata());
+                let header = Record::owned(key, &id.to_be_bytes(), metadata, header.deadline);
+                self.bytes += header.stored_bytes();
+                header
+            });
+        }
+        self.bytes < BYTES_MAX
+    }
+
+    /// Notes an entry that has been stored in the replica.
+    #[inline]
+    pub(super) fn observe(&mut self, db: usize, entry: &Entry) {
+        if !self.headers.is_empty()
+            && entry.version() > self.seen_versions[db]
+            && let Some((id, _)) = split_element_key(entry.key())
+        {
+            self.has_met_unseen = true;
+            // The key of an element with a long name has the complement of the ID.
+            let ids = [(db, id), (db, !id)].into_iter();
+            self.contested.extend(ids.filter(|it| self.headers.contains_key(it)));
+        }
+    }
+}
+
+impl Keyspace {
+    /// Notes that a command removes a header or shortens its life.
+    pub(super) fn displace(&mut self, db: usize, header: &Record) {
+        if self.remembers_headers() && is_doubtful(self, db, header) {
+            self.displaced.remember(db, header);
+        }
+    }
+
+    /// Like [`displace`](Self::displace), for all headers of a database.
+    pub(super) fn displace_all(&mut self, db: usize) {
+        let database = &self.databases[db];
+        if !self.remembers_headers() || database.packed + database.bodies.len() == 0 {
+            return;
+        }
+        let mut displaced = take(&mut self.displaced);
+        let mut headers = database.table.iter().filter(|it| is_doubtful(self, db, it));
+        headers.all(|header| displaced.remember(db, header));
+        self.displaced = displaced;
+    }
+
+    /// Sets the versions that this agent had seen alone. Call it before applying changes.
+    pub(crate) fn set_seen_versions(&mut self, version_of: impl Fn(usize) -> u64) {
+        if !self.displaced.headers.is_empty() {
+            self.displaced.seen_versions = std::array::from_fn(version_of);
+        }
+    }
+
+    /// Journals the contested headers, and forgets the others once this agent is no longer alone.
+    /// The index must reflect all changes so far.
+    pub(crate) fn restore_displaced(&mut self) {
+        if self.displaced.headers.is_empty() {
+            return;
+        }
+        for (db, id) in take(&mut self.displaced.contested) {
+            let header = self.displaced.headers.remove(&(db, id));
+            header.iter().for_each(|header| self.restore_header(db, id, header));
+        }
+        if !self.remembers_headers()
+            && let Displaced { bytes: BYTES_MAX.., has_met_unseen: true, .. } =
+                take(&mut self.displaced)
+        {
+            tracing::error!(
+                "while it was alone, this agent expired, flushed or replaced too many restored \
+                 collections to keep what other agents had added to them; set `min-members` to \
+                 refuse such commands"
+            );
+        }
+    }
+
+    fn restore_header(&mut self, db: usize, id: u64, header: &Record) {
+        let (key, database) = (header.key(), &self.databases[db]);
+        let current = database.table.get(key);
+        let same = current.filter(|it| it.collection() == header.collection());
+        let is_renamed =
+            same.is_none() && database.bodies.get(&id).is_some_and(|it| !it.owners.is_empty());
+        if header.deadline <= self.now
+            || is_renamed
+            || same.is_some_and(|it| it.deadline >= header.deadline)
+        {
+            return;
+        }
+        if current.is_some_and(|it| it.version() > self.displaced.seen_versions[db]) {
+            if same.is_none() {
+                tracing::warn!(
+                    db,
+                    key = %key.escape_ascii(),
+                    "a collection that this agent removed while it was alone has been replaced, \
+                     so the elements that other agents had added to it are not restored"
+                );
+            }
+            return;
+        }
+        let value = same.unwrap_or(header).value();
+        let record = Record::owned(key, value, header.metadata(), header.deadline);
+        self.journal.write(db, &record, true, self.now);
+        self.touched.key(db, key);
+        let old = self.databases[db].insert(record, self.now);
+        old.and_then(|old| old.collection())
+            .into_iter()
+            .for_each(|it| self.delete_orphan(db, it.1));
+        self.journal.batch.end_group();
+    }
+
+    fn remembers_headers(&self) -> bool {
+        !self.retention.inherited.is_zero() && !Bug::ForgetsDisplaced.is(self.bug)
+    }
+}
+
+/// Returns whether other agents may have elements of a header's collection.
+fn is_doubtful(keyspace: &Keyspace, db: usize, header: &Record) -> bool {
+    let is_restored = |(_, id)| header.is_inherited() || keyspace.is_restored(db, id);
+    keyspace.now < header.deadline && header.collection().is_some_and(is_restored)
+}
