@@ -176,6 +176,8 @@ pub struct LeaveReport {
     /// departed peers that this one acknowledged and could not hand over. The peer then also logs a
     /// warning.
     pub undelivered: bool,
+    /// Whether this peer had joined a mesh, and all other members have left or are leaving.
+    pub was_last: bool,
     /// The number of writes still in flight. `leave` waits only half a second for such writes and
     /// then invalidates their keys, which misses a later commit. Finish them before leaving.
     pub writes_under_way: usize,
@@ -895,14 +897,11 @@ impl Mesh {
         #[cfg(feature = "strong")]
         self.inner.strong.closed().await;
         // Pairs with the Release store in `Station::stop`.
-        let undelivered = self
-            .inner
-            .running
-            .as_ref()
-            .is_some_and(|it| it.shared.undelivered.load(Ordering::Acquire));
+        let shared = self.inner.running.as_ref().map(|running| &running.shared);
         LeaveReport {
             confirmed,
-            undelivered,
+            undelivered: shared.is_some_and(|it| it.undelivered.load(Ordering::Acquire)),
+            was_last: shared.is_some_and(|it| it.was_last.load(Ordering::Acquire)),
             writes_under_way,
             writes_in_doubt: self.inner.registry.writes_in_doubt(),
             waited: self.runtime().since(start),

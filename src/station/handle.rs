@@ -84,6 +84,8 @@ pub(crate) struct Shared {
     pub(crate) confirmed: AtomicBool,
     /// Whether the loop stopped with unconfirmed records that other peers may need.
     pub(crate) undelivered: AtomicBool,
+    /// See [`LeaveReport::was_last`](crate::LeaveReport::was_last).
+    pub(crate) was_last: AtomicBool,
     /// Whether the loop, as it stopped, logged a warning that an exit must not cut off.
     pub(crate) has_warned: AtomicBool,
     /// Whether the loop has stopped. The view is then final.
@@ -115,6 +117,7 @@ impl Shared {
             leave_requested: AtomicBool::new(false),
             confirmed: AtomicBool::new(false),
             undelivered: AtomicBool::new(false),
+            was_last: AtomicBool::new(false),
             has_warned: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
             failed: AtomicBool::new(false),

@@ -225,6 +225,7 @@ impl Station {
     /// Stops the caches and fails all calls. [`release`](Self::release) must follow.
     pub(crate) fn stop(&self) {
         self.shared.confirmed.store(self.confirmed, Ordering::Release);
+        self.shared.was_last.store(self.is_last(), Ordering::Release);
         let is_undelivered = self.has_undelivered_records();
         if is_undelivered {
             self.shared.undelivered.store(true, Ordering::Release);
@@ -265,6 +266,17 @@ impl Station {
         let expects_others = self.other_seeds > 0 || self.diagnostics.may_have_strangers;
         !self.confirmed && has_records && (expects_others || has_members())
             || node.has_stranded_records()
+    }
+
+    /// Returns `true` if this peer has joined a mesh whose other members have left or are leaving.
+    fn is_last(&self) -> bool {
+        let node = &self.peer.node;
+        let mut others = node.members().filter(|(it, _)| it.name != node.config().name);
+        node.joined()
+            && !self.diagnostics.may_have_strangers
+            && others.all(|(it, state)| state == MemberState::Left || node.leaves_too(it.peer()))
+            // The time affects only the durations.
+            && node.absent_strangers(Now::default()).next().is_none()
     }
 
     /// Releases the callers that wait for the peer to stop.

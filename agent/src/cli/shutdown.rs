@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{error, info, warn};
-use weft::Mesh;
+use weft::{LeaveReport, Mesh};
 use weft_resp::Server;
 
 use super::exit::{self, AGENT, Failure, INTERRUPTED};
@@ -21,6 +21,8 @@ use crate::http::types::{LeaveResponse, SCHEMA};
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(4_250);
 /// How long the handover and saving together may delay the leave.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the save before the leave waits for whole values. Another follows the leave.
+const CHECKPOINT_WAIT: Duration = Duration::from_millis(500);
 /// The mesh takes up to a second to hand the Raft leadership over, waits two seconds for another
 /// peer to confirm its last records, then announces its departure.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(3_250);
@@ -108,7 +110,7 @@ pub(super) async fn shut_down(
     // A leave that a signal or a timeout has cut short must not delay the exit.
     Mesh::skip_leave_at_exit();
     let is_interrupted = departure == Departure::Interrupted;
-    if let Some(unsaved) = namespaces.unsaved() {
+    if let Some(unsaved) = namespaces.unsaved(&problems) {
         error!(unsaved, "exiting with unsaved replicated data");
         problems.push(format!(
             "exiting with unsaved data in {unsaved}; changes since the last snapshot are lost \
@@ -140,7 +142,7 @@ async fn save_and_leave(
     let deadline = started_at + SHUTDOWN_TIMEOUT;
     let mut save = pin!(async {
         namespaces.stop_writes().await;
-        namespaces.save().await;
+        namespaces.save(CHECKPOINT_WAIT).await;
     });
     // A signal does not interrupt this wait, so that pressing Ctrl-C twice loses no values.
     let is_slow = timeout_at(started_at + SAVE_TIMEOUT, &mut save).await.is_err();
@@ -149,14 +151,17 @@ async fn save_and_leave(
         if !mesh.is_running() {
             return Departure::Unconfirmed;
         }
-        let departure = leave(mesh).await;
+        let report = timeout(LEAVE_TIMEOUT, mesh.leave()).await.ok();
+        let departure = classify(mesh, report);
         let save_rest = async {
             if is_slow {
                 save.await;
             }
             // Other peers' writes kept arriving until the leave was complete.
-            namespaces.save().await;
-            namespaces.compact().await;
+            namespaces.save(Duration::MAX).await;
+            if report.is_some() {
+                namespaces.compact().await;
+            }
         };
         // After a timeout, `Namespaces::unsaved` names the namespaces that remain.
         let _ = timeout_at(deadline, save_rest).await;
@@ -172,9 +177,10 @@ async fn save_and_leave(
     }
 }
 
-async fn leave(mesh: &Mesh) -> Departure {
-    match timeout(LEAVE_TIMEOUT, mesh.leave()).await {
-        Ok(report)
+/// Logs the outcome of the leave, which has no report if it timed out.
+fn classify(mesh: &Mesh, report: Option<LeaveReport>) -> Departure {
+    match report {
+        Some(report)
             if !report.undelivered && (report.confirmed || mesh.metrics().records_issued == 0) =>
         {
             info!(confirmed = report.confirmed, waited = ?report.waited, "left");
@@ -182,7 +188,7 @@ async fn leave(mesh: &Mesh) -> Departure {
         }
         outcome => {
             warn!("left, but no peer confirmed the last records; undelivered ones are lost");
-            let is_alone = outcome.is_ok_and(|report| !report.undelivered);
+            let is_alone = outcome.is_some_and(|report| !report.undelivered || report.was_last);
             if is_alone { Departure::Unconfirmed } else { Departure::Undelivered }
         }
     }

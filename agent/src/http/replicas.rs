@@ -23,15 +23,18 @@ pub(crate) fn announce_replicas(builder: MeshBuilder, namespaces: &[String]) -> 
 
 /// Returns the name of a live peer, possibly this one, that is known to replicate `namespace`.
 pub(super) fn find_replica(mesh: &Mesh, namespace: &str) -> Option<String> {
-    let members = mesh.members();
-    if members.is_empty() {
+    if mesh.members().is_empty() {
         // A standalone mesh has no member metadata.
         let replicates = mesh.metrics().held.iter().any(|replica| replica.namespace == namespace);
         return replicates.then(|| mesh.name().to_owned());
     }
-    let replicates = |member: &Member| {
+    live_replicas(mesh, namespace).next().map(|member| member.name)
+}
+
+/// Returns the live members that list `namespace`.
+pub(super) fn live_replicas(mesh: &Mesh, namespace: &str) -> impl Iterator<Item = Member> {
+    mesh.members().into_iter().filter(move |member| {
         let names = member.facts.get(METADATA_KEY).map_or("", String::as_str);
         member.state.is_live() && names.split_whitespace().any(|name| name == namespace)
-    };
-    members.into_iter().find(replicates).map(|member| member.name)
+    })
 }

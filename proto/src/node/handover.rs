@@ -76,6 +76,13 @@ impl Node {
         self.handover.has_stranded
     }
 
+    /// Returns `true` if a member has answered this peer's handover with the news that it leaves too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leaves_too(&self, peer: PeerId) -> bool {
+        self.handover.leavers.contains(&peer)
+    }
+
     /// Ends the handover. Without an heir, nothing remains pending.
     pub(super) fn end_handover(&mut self, has_heir: bool) {
         let orphans = self.handover.pending.keys().filter(|&&origin| !self.may_publish(origin));

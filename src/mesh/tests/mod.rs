@@ -101,7 +101,7 @@ fn error_chains_state_their_cause_once() {
         MulticastError::Bind { group: addr, source: bind() }.into(),
         MulticastError::Join { group: addr, interface: "lo".into(), source: cause() }.into(),
         crate::RestoreError::File(cause()).into(),
-        crate::ReplicatedError::Snapshot { path: "file".into(), error: cause() }.into(),
+        ReplicatedError::Snapshot { path: "file".into(), error: cause() }.into(),
     ];
     for error in errors {
         let chain = std::iter::successors(Some(&*error), |&error| error.source());

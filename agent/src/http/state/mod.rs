@@ -3,6 +3,7 @@
 mod audits;
 mod control;
 mod namespaces;
+mod reopening;
 mod sinks;
 mod snapshots;
 

@@ -3,18 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::http::StatusCode;
-use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit};
+use futures_util::stream::{self, StreamExt as _};
+use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit, watch};
+use tokio::time::timeout;
 use tracing::{error, info};
-use weft::{Codec, CodecError, Finding, Mesh, Raw, Replicated, Severity};
+use weft::{Codec, CodecError, Finding, Mesh, Raw, Replicated, ReplicatedError, Severity};
 
+use super::reopening::Reopening;
 use super::snapshots::{SAVE_INTERVAL, SnapshotFile};
 use crate::http::error::ApiError;
 use crate::http::types::{Gate, SnapshotStatus};
 
 /// The limit on writes in flight. It is never reached, because there are fewer connections.
 const WRITES_MAX: u32 = 65_536;
+/// The most files that are written at once, each by a thread: enough for all Redis databases.
+const CONCURRENT_SAVES_MAX: usize = 16;
 
 /// A namespace to replicate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,8 +89,10 @@ pub(crate) struct Namespaces {
 
 #[derive(Debug)]
 struct Namespace {
-    /// Set once the replica has synchronised or failed to open.
-    replica: OnceLock<Result<Replicated<Vec<u8>>, Finding>>,
+    /// Set once the replica has synchronised.
+    replica: OnceLock<Replicated<Vec<u8>>>,
+    /// Until then, why the last attempt to open it failed.
+    failure: watch::Sender<Option<Finding>>,
     /// `None` without a snapshot directory.
     file: Option<SnapshotFile>,
     conflicts: Conflicts,
@@ -93,10 +101,12 @@ struct Namespace {
 impl Namespace {
     /// Returns why the replica cannot be used, if it cannot.
     fn unavailable(&self, name: &str) -> Option<String> {
-        match self.replica.get() {
-            None => Some(format!("the replica of {name} is not synchronised yet")),
-            Some(replica) => replica.as_ref().err().map(Finding::to_string),
-        }
+        let waits = || format!("the replica of {name} is not synchronised yet");
+        self.replica.get().is_none().then(|| self.failure().map_or_else(waits, |it| it.to_string()))
+    }
+
+    fn failure(&self) -> Option<Finding> {
+        self.failure.borrow().clone().filter(|_| self.replica.get().is_none())
     }
 }
 
@@ -119,7 +129,12 @@ impl Namespaces {
             let file = dir.map(|dir| SnapshotFile::new(dir, name));
             (
                 name.clone(),
-                Namespace { replica: OnceLock::new(), file, conflicts: conflicts.clone() },
+                Namespace {
+                    replica: OnceLock::new(),
+                    failure: watch::Sender::default(),
+                    file,
+                    conflicts: conflicts.clone(),
+                },
             )
         };
         let namespaces = Self {
@@ -140,6 +155,32 @@ impl Namespaces {
     }
 
     async fn open_replica(self, spec: NamespaceSpec, limit: usize) {
+        let (name, namespace) = (&spec.name, &self.by_name[&spec.name]);
+        let mut reopening = Reopening::new(namespace.file.as_ref().map(SnapshotFile::path)).await;
+        let replica = loop {
+            let failure = match self.try_open(spec.clone(), limit).await {
+                Ok(replica) => break replica,
+                Err(failure) => failure,
+            };
+            if namespace.failure.send_replace(Some(failure.clone())).as_ref() != Some(&failure)
+                && self.mesh.is_running()
+            {
+                error!(namespace = name, "{failure}");
+            }
+            self.synchronised.notify_waiters();
+            reopening.wait(&self.mesh, name).await;
+        };
+        let (entries, holders) = (replica.len(), replica.state().holders);
+        info!(namespace = name, entries, holders, "replica synchronised");
+        let _ = namespace.replica.set(replica);
+        self.synchronised.notify_waiters();
+    }
+
+    async fn try_open(
+        &self,
+        spec: NamespaceSpec,
+        limit: usize,
+    ) -> Result<Replicated<Vec<u8>>, Finding> {
         let NamespaceSpec { name, codec, conflicts, regions } = spec;
         let namespace = &self.by_name[&name];
         let mut builder = self.mesh.replicated(&name, PassThrough(codec)).limit_bytes(limit);
@@ -155,20 +196,18 @@ impl Namespaces {
         if let Some(file) = &namespace.file {
             builder = builder.restore(file.path());
         }
-        let replica = builder.open().await.map_err(|problem| {
-            error!(namespace = name, %problem, "cannot open replicated namespace");
-            let is_file = matches!(problem, weft::ReplicatedError::Snapshot { .. });
-            let remedy = if is_file { "; restore the settings that wrote it, or replace the file or move it away" } else { "" };
-            let text = format!("cannot open replicated namespace {name}: {problem}{remedy}; then restart this agent");
-            let code = if is_file { "snapshot_unreadable" } else { "replica_unavailable" };
+        builder.open().await.map_err(|problem| {
+            let (code, remedy) = match problem {
+                ReplicatedError::Snapshot { .. } => (
+                    "snapshot_unreadable",
+                    "replace the file, restore the settings that wrote it, or move it away to copy \
+                     from another replica",
+                ),
+                _ => ("replica_unavailable", "restart the peer whose settings or file you correct"),
+            };
+            let text = format!("cannot open replicated namespace {name}: {problem}; {remedy}");
             Finding::from_warning(code, Severity::Critical, &text)
-        });
-        if let Ok(replica) = &replica {
-            let (entries, holders) = (replica.len(), replica.state().holders);
-            info!(namespace = name, entries, holders, "replica synchronised");
-        }
-        let _ = namespace.replica.set(replica);
-        self.synchronised.notify_waiters();
+        })
     }
 
     fn files(&self) -> impl Iterator<Item = &SnapshotFile> {
@@ -182,45 +221,45 @@ impl Namespaces {
             if *is_stopping {
                 return;
             }
-            self.prepare_snapshots().await;
-            self.write_snapshots().await;
+            self.write_checkpoints(Duration::MAX).await;
         }
     }
 
-    /// Takes a snapshot of every synchronised replica. One that is still copying would replace a
-    /// complete file with a partial one, and a file that was refused must stay as it is.
-    async fn prepare_snapshots(&self) {
-        for Namespace { replica, file, .. } in self.by_name.values() {
-            if let (Some(Ok(replica)), Some(file)) = (replica.get(), file) {
-                file.prepare(replica).await;
-            }
-        }
+    /// Saves all synchronised replicas as of one moment, if one comes within `wait_max`. A replica
+    /// that is still copying would replace a complete file with a partial one, and a file that was
+    /// refused must stay as it is.
+    async fn write_checkpoints(&self, wait_max: Duration) {
+        let open = self.by_name.iter().filter(|(_, it)| it.replica.get().is_some());
+        let (names, files): (Vec<_>, Vec<_>) =
+            open.filter_map(|(name, it)| Some((name.as_str(), it.file.as_ref()?))).unzip();
+        let checkpoints = timeout(wait_max, self.mesh.checkpoint(&names)).await.unwrap_or_default();
+        // Each keeps replaced values in memory until it is written, so none should wait for another.
+        stream::iter(files.into_iter().zip(checkpoints))
+            .for_each_concurrent(CONCURRENT_SAVES_MAX, |(file, checkpoint)| file.write(checkpoint))
+            .await;
     }
 
-    async fn write_snapshots(&self) {
-        for file in self.files() {
-            file.write().await;
-        }
-    }
-
-    /// If there are snapshot files, refuses further writes and prepares [`save`](Self::save).
+    /// If there are snapshot files, refuses further writes.
     pub(crate) async fn stop_writes(&self) {
-        if self.files().next().is_some() {
-            if let Ok(permits) = self.writes.acquire_many(WRITES_MAX).await {
-                permits.forget();
-            }
-            self.prepare_snapshots().await;
+        if self.files().next().is_some()
+            && let Ok(permits) = self.writes.acquire_many(WRITES_MAX).await
+        {
+            permits.forget();
         }
     }
 
-    /// Saves the current values and ends periodic saves. This also works after leaving the mesh.
-    pub(crate) async fn save(&self) {
-        let mut is_stopping = self.saving.lock().await;
-        *is_stopping = true;
-        self.write_snapshots().await;
+    /// Ends periodic saves, and saves the values if they are whole within `wait_max`. This also works
+    /// after leaving the mesh.
+    pub(crate) async fn save(&self, wait_max: Duration) {
+        if self.files().next().is_some() {
+            let mut is_stopping = self.saving.lock().await;
+            *is_stopping = true;
+            self.write_checkpoints(wait_max).await;
+        }
     }
 
-    /// After the last [`save`](Self::save), leaves files that an earlier release can restore.
+    /// After a [`save`](Self::save) of the stopped mesh, leaves files that an earlier release can
+    /// restore.
     pub(crate) async fn compact(&self) {
         for file in self.files() {
             file.compact().await;
@@ -230,7 +269,7 @@ impl Namespaces {
     /// Returns the state of each snapshot file.
     pub(in crate::http) fn snapshots(&self) -> Vec<SnapshotStatus> {
         let status = |Namespace { replica, file, .. }: &Namespace| {
-            let empty = matches!(replica.get(), Some(Ok(replica)) if replica.is_empty());
+            let empty = replica.get().is_some_and(Replicated::is_empty);
             Some(SnapshotStatus { empty, ..file.as_ref()?.status() })
         };
         self.by_name.values().filter_map(status).collect()
@@ -244,21 +283,33 @@ impl Namespaces {
     /// Returns [`warnings`](Self::warnings) as findings, and the failures to open a namespace.
     pub(super) fn findings(&self) -> impl Iterator<Item = Finding> {
         let remedy = "check the free space and permissions of the snapshot directory";
-        let failures = self.by_name.values().filter_map(|it| it.replica.get()?.as_ref().err());
+        let failures = self.by_name.values().filter_map(Namespace::failure);
         self.warnings()
             .map(move |text| Finding::new("snapshot_failing", Severity::Warning, text, remedy))
-            .chain(failures.cloned())
+            .chain(failures)
     }
 
-    /// Describes the namespaces whose snapshot files are not up to date, if there are any.
-    pub(crate) fn unsaved(&self) -> Option<String> {
-        let describe = |(name, namespace): (&String, &Namespace)| {
-            let status = Some(namespace.file.as_ref()?.status()).filter(|file| file.unsaved)?;
-            let reason = namespace.unavailable(name).or(status.error);
-            Some(format!("{name} ({})", reason.as_deref().unwrap_or("the save did not finish")))
-        };
-        let unsaved: Vec<String> = self.by_name.iter().filter_map(describe).collect();
-        (!unsaved.is_empty()).then(|| unsaved.join(", "))
+    /// Describes the namespaces whose snapshot files are not up to date, with each cause once.
+    /// Those that have not opened are left out if the failure of one is among the `reported` texts.
+    pub(crate) fn unsaved(&self, reported: &[String]) -> Option<String> {
+        let mut failures = self.by_name.values().filter_map(Namespace::failure);
+        let is_reported = failures.any(|it| reported.iter().any(|text| text.contains(&it.message)));
+        let mut causes = BTreeMap::<String, (String, Vec<&str>)>::new();
+        for (name, namespace) in self.by_name.iter() {
+            if let Some(status) = namespace.file.as_ref().map(SnapshotFile::status)
+                && status.unsaved
+                && (namespace.replica.get().is_some() || !is_reported)
+            {
+                let reason = namespace.unavailable(name).or(status.error);
+                let reason = reason.unwrap_or_else(|| "the save did not finish".to_owned());
+                let cause =
+                    causes.entry(reason.replace(name, "")).or_insert_with(|| (reason, vec![]));
+                cause.1.push(name);
+            }
+        }
+        let describe =
+            |(reason, names): (String, Vec<&str>)| format!("{} ({reason})", names.join(", "));
+        (!causes.is_empty()).then(|| Vec::from_iter(causes.into_values().map(describe)).join("; "))
     }
 
     /// Describes the replicas that cannot be used, if there are any.
@@ -287,7 +338,10 @@ impl Namespaces {
         loop {
             let synchronised = self.synchronised.notified();
             if let Some(replica) = self.by_name[name].replica.get() {
-                return replica.clone().map_err(|finding| finding.to_string());
+                return Ok(replica.clone());
+            }
+            if let Some(failure) = self.by_name[name].failure() {
+                return Err(failure.to_string());
             }
             synchronised.await;
         }
@@ -323,11 +377,13 @@ impl Namespaces {
             );
             ApiError::new(StatusCode::NOT_FOUND, message)
         })?;
-        let replica = namespace.replica.get().ok_or_else(|| {
+        namespace.replica.get().ok_or_else(|| {
+            if let Some(failure) = namespace.failure() {
+                return ApiError::unavailable(failure.to_string());
+            }
             let advice = self.mesh.replica_refusal();
             let advice = advice.as_deref().unwrap_or("retry when the agent is ready");
             ApiError::unavailable(format!("the replica is not synchronised yet; {advice}"))
-        })?;
-        replica.as_ref().map_err(|finding| ApiError::unavailable(finding.to_string()))
+        })
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 use tracing::{error, info, warn};
-use weft::{Replicated, Snapshot};
+use weft::replicated::{Checkpoint, ReplicatedError, Snapshot};
 
 use crate::http::types::SnapshotStatus;
 
@@ -26,8 +26,8 @@ pub(super) struct SnapshotFile {
 
 #[derive(Debug)]
 struct State {
-    /// The latest snapshot. It refers to the live values, so it gives their current fingerprint
-    /// without a request to the event loop, and can still be written after the mesh has been left.
+    /// The live values with the state of the latest checkpoint. It gives their current fingerprint
+    /// without a request to the event loop.
     snapshot: Option<Arc<Snapshot>>,
     /// `None` before the first save and after a failed one.
     saved: Option<Saved>,
@@ -87,26 +87,18 @@ impl SnapshotFile {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the snapshot that [`write`](Self::write) uses. This needs the event loop.
-    pub(super) async fn prepare(&self, replica: &Replicated<Vec<u8>>) {
-        let snapshot =
-            replica.snapshot().await.map_err(|problem| self.record_failure(problem.to_string()));
-        self.state().snapshot = snapshot.ok().map(Arc::new);
-    }
-
-    /// Writes the replica's current values unless the file has them. Calls must not overlap.
-    pub(super) async fn write(&self) {
-        let (snapshot, previous) = {
-            let state = self.state();
-            (state.snapshot.clone(), state.saved)
+    /// Writes a checkpoint unless the file has its values. Calls must not overlap.
+    pub(super) async fn write(&self, checkpoint: Result<Checkpoint, ReplicatedError>) {
+        self.state().snapshot = checkpoint.as_ref().ok().map(|it| Arc::new(it.to_live()));
+        let checkpoint = match checkpoint {
+            Ok(checkpoint) => checkpoint,
+            Err(problem) => return self.record_failure(problem.to_string()),
         };
-        let Some(snapshot) = snapshot else { return };
-        let (path, started_at) = (self.path.clone(), Instant::now());
+        let (path, previous, started_at) = (self.path.clone(), self.state().saved, Instant::now());
         let write = move || {
-            // Taken first, so that writes that arrive during the save count as unsaved.
-            let fingerprint = snapshot.print();
+            let fingerprint = checkpoint.fingerprint();
             if previous.is_none() || Saved::from_file(&path, fingerprint).ok() != previous {
-                snapshot.write_to(&path)?;
+                checkpoint.write_to(&path)?;
             }
             Saved::from_file(&path, fingerprint)
         };
@@ -125,7 +117,7 @@ impl SnapshotFile {
         }
     }
 
-    /// A failure loses nothing, because the file stays as it is.
+    /// The values must no longer change. A failure loses nothing, because the file stays as it is.
     pub(super) async fn compact(&self) {
         let Some(snapshot) = self.state().snapshot.clone() else { return };
         let path = self.path.clone();
@@ -186,16 +178,14 @@ mod tests {
         };
         carts.set("ann", &vec![1]).await.unwrap();
         assert_eq!(summary(), (true, 0, false));
-        file.prepare(&carts).await;
-        file.write().await;
+        file.write(mesh.checkpoint(&["carts"]).await.remove(0)).await;
         assert_eq!(summary(), (true, 1, true), "the directory is missing");
         fs::create_dir(&dir).unwrap();
-        file.prepare(&carts).await;
-        file.write().await;
+        file.write(mesh.checkpoint(&["carts"]).await.remove(0)).await;
         assert_eq!(summary(), (false, 1, false));
         carts.set("bob", &vec![2]).await.unwrap();
         assert_eq!(summary(), (true, 1, false));
-        file.write().await;
+        file.write(mesh.checkpoint(&["carts"]).await.remove(0)).await;
         assert_eq!(summary(), (false, 1, false));
     }
 
@@ -203,14 +193,12 @@ mod tests {
     async fn unchanged_replica_is_saved_again_if_its_file_changed() {
         let dir = tempfile::tempdir().unwrap();
         let mesh = Mesh::standalone("shop").start().await.unwrap();
-        let carts = mesh.replicated("carts", Raw).open().await.unwrap();
+        let _carts = mesh.replicated::<String>("carts", Raw).open().await.unwrap();
         let file = SnapshotFile::new(dir.path(), "carts");
-        file.prepare(&carts).await;
-        file.write().await;
+        file.write(mesh.checkpoint(&["carts"]).await.remove(0)).await;
         let len = fs::metadata(file.path()).unwrap().len();
         fs::write(file.path(), "").unwrap();
-        file.prepare(&carts).await;
-        file.write().await;
+        file.write(mesh.checkpoint(&["carts"]).await.remove(0)).await;
         assert_eq!(fs::metadata(file.path()).unwrap().len(), len);
     }
 

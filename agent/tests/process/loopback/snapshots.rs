@@ -100,6 +100,55 @@ fn snapshot_of_another_namespace_keeps_the_agent_unready() {
 }
 
 #[test]
+fn refused_snapshot_can_be_replaced_or_removed_without_a_restart() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let [good, replaced, removed] = dirs.each_ref().map(|dir| dir.path().join("users.held"));
+    let writer = start_ready(replica(dirs[0].path()));
+    set(&writer, "ann");
+    assert!(writer.terminate(TIMEOUT).success());
+    let start_refused = |file: &Path, spec| {
+        fs::write(file, "damaged").unwrap();
+        let agent = Agent::start(spec);
+        wait_until("the file is refused", TIMEOUT, || check(&agent).1.contains("cannot restore"));
+        fs::remove_file(file).unwrap();
+        agent
+    };
+    let first = start_refused(&replaced, replica(dirs[1].path()).with("--name", "first"));
+    fs::copy(good, replaced).unwrap();
+    wait_until("the new file is restored", TIMEOUT, || first.get("/readyz").is_ok());
+    let second = start_refused(&removed, replica(dirs[2].path()).with("--seed", first.mesh()));
+    wait_until("the values are copied", TIMEOUT, || second.get("/readyz").is_ok());
+    assert!(has(&first, "ann") && has(&second, "ann"));
+}
+
+#[test]
+fn last_agent_fails_its_exit_only_if_another_may_be_running() {
+    for (is_orderly, code) in [(true, 0), (false, 4)] {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let first = start_ready(replica(dirs[0].path()).with("--name", "first"));
+        let last = start_ready(replica(dirs[1].path()).with("--seed", first.mesh()));
+        if is_orderly {
+            assert!(first.terminate(TIMEOUT).success());
+        } else {
+            let _ = first.kill();
+        }
+        set(&last, "ann");
+        assert_eq!(last.terminate(TIMEOUT).code(), Some(code));
+    }
+}
+
+#[test]
+fn corrupt_snapshot_of_a_redis_database_is_reported_once() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("redis0.held"), "damaged").unwrap();
+    let output = replica(dir.path()).with("--resp", "127.0.0.1:0").command().output().unwrap();
+    let log = String::from_utf8(output.stderr).unwrap();
+    let error = log.lines().find(|line| line.starts_with("weft: ")).unwrap();
+    assert!(error.matches("redis0.held").count() == 1 && !error.contains("redis1"), "{error}");
+    assert_eq!(output.status.code(), Some(4));
+}
+
+#[test]
 fn snapshot_directory_is_cleaned_and_not_shared() {
     let dir = tempfile::tempdir().unwrap();
     let abandoned = dir.path().join("users.held.0123456789abcdef.new");
