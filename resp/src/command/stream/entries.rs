@@ -131,6 +131,9 @@ pub(super) fn xsetid(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> 
     cx.keys.spares_watches = true;
     let stream = cx.keys.get_mut::<Stream>(args[1])?.ok_or(Error::NO_SUCH_KEY)?;
     let old = stream.history();
+    if last_id < old.max_deleted_id {
+        return Err(too_small("ID", "current max_deleted_entry_id"));
+    }
     if stream.has_entry_after(last_id) {
         return Err(too_small("ID", "the target stream top item"));
     }
