@@ -58,9 +58,7 @@ impl<'a> Claim<'a> {
 
     /// Writes the claimed entries.
     fn finish(&self, cx: &mut Context<'_>, key: &[u8]) -> Result<(), Error> {
-        if !self.claimed.is_empty() {
-            see_consumer(cx.keys, key, self.group, self.consumer)?;
-        }
+        see_consumer(cx.keys, key, self.group, self.consumer, !self.claimed.is_empty())?;
         match cx.keys.get::<Stream>(key)?.filter(|_| !self.is_just_id) {
             Some(stream) => {
                 write_entries(cx.reply, self.claimed.iter().filter_map(|&id| stream.entry(id)))

@@ -18,17 +18,20 @@ const NO_KEY: Error = Error::fixed(
      the MKSTREAM option to create an empty stream automatically.",
 );
 
-/// Notes that a consumer of an existing group is active, and creates it if necessary.
+/// Creates a consumer of an existing group if necessary, and notes the time if it was served.
 pub(super) fn see_consumer(
     keys: &mut Keyspace,
     key: &[u8],
     group: &[u8],
     name: &[u8],
+    was_served: bool,
 ) -> Result<(), Error> {
     let now_ms = keys.own_now_ms();
     let stream = keys.get_mut::<Stream>(key)?.ok_or(NO_KEY)?;
     let is_new = stream.group(group).and_then(|it| it.consumers.get(name)?.seen_at).is_none();
-    stream.set_seen(group, name, Some(now_ms));
+    if is_new || was_served {
+        stream.set_seen(group, name, Some(now_ms));
+    }
     if is_new {
         keys.notify(Events::STREAM, "xgroup-createconsumer", key);
     }
@@ -57,7 +60,7 @@ pub(super) fn xgroup(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> 
     let group = stream.group(name).ok_or_else(|| no_group(key, name))?;
     match (is(verb, "createconsumer"), group.consumers.contains_key(consumer)) {
         (true, false) => {
-            see_consumer(cx.keys, key, name, consumer)?;
+            see_consumer(cx.keys, key, name, consumer, false)?;
             cx.reply.integer(1);
         }
         (false, true) => {
@@ -100,6 +103,7 @@ fn set_cursor(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if is_new {
         stream.remove_group(name);
     }
+    let entries_read = entries_read.map(|count| count.min(stream.entries_added()));
     stream.set_cursor(name, Some(Cursor { last_id, entries_read }));
     cx.keys.notify(Events::STREAM, if is_new { "xgroup-create" } else { "xgroup-setid" }, key);
     cx.reply.ok();

@@ -1,11 +1,10 @@
 //! `XINFO`.
 
-use super::progress::Progress;
 use super::syntax::{no_group, write_entries, write_entry, write_id};
 use crate::command::args::{integer, is};
 use crate::command::context::Context;
 use crate::command::error::Error;
-use crate::keyspace::{Consumer, Group, Stream, StreamId};
+use crate::keyspace::{Consumer, Group, Progress, Stream, StreamId};
 use crate::protocol::Reply;
 
 /// The length of each list in the full form.
@@ -34,10 +33,13 @@ pub(super) fn xinfo(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn write_consumers(reply: &mut Reply, group: &Group, now_ms: i64) {
     reply.array(group.consumers.len());
     for (name, Consumer { seen_at, pending }) in &group.consumers {
-        reply.map(3);
+        reply.map(4);
         reply.field("name").bulk(name);
         reply.field("pending").integer(pending.len());
-        reply.field("idle").integer(now_ms.saturating_sub(seen_at.unwrap_or(0)).max(0));
+        // Only one time is stored, so that a poll that finds nothing is not replicated.
+        for field in ["idle", "inactive"] {
+            reply.field(field).integer(now_ms.saturating_sub(seen_at.unwrap_or(0)).max(0));
+        }
     }
 }
 
@@ -76,9 +78,10 @@ fn write_full(reply: &mut Reply, stream: &Stream, count: usize) {
         write_pending(reply, group, (group.pending.keys(), count), true);
         reply.field("consumers").array(group.consumers.len());
         for (name, Consumer { seen_at, pending }) in &group.consumers {
-            reply.map(4);
+            reply.map(5);
             reply.field("name").bulk(name);
             reply.field("seen-time").integer(seen_at.unwrap_or(0));
+            reply.field("active-time").integer(seen_at.unwrap_or(0));
             write_pending(reply, group, (pending.iter(), count), false);
         }
     }

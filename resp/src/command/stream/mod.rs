@@ -4,7 +4,6 @@ mod claim;
 mod entries;
 mod groups;
 mod info;
-mod progress;
 mod read;
 mod syntax;
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::groups::see_consumer;
-use super::progress::Progress;
 use super::syntax::{
     ReplyBudget, no_key_or_group, parse_count, parse_id, write_entries, write_entry, write_id,
 };
@@ -11,7 +10,7 @@ use crate::command::args::is;
 use crate::command::context::Context;
 use crate::command::error::Error;
 use crate::command::spec::KeyPositions;
-use crate::keyspace::{Delivery, Group, Stream, StreamId};
+use crate::keyspace::{Delivery, Group, Progress, Stream, StreamId};
 use crate::protocol::{Protocol, Reply, parse_i64};
 
 /// The arguments of either command.
@@ -79,10 +78,12 @@ impl<'a> StreamRead<'a> {
         }
         (read.keys, read.ids) = rest[1..].split_at(rest.len() / 2);
         if read.keys.len() != read.ids.len() {
-            return Err(Error::fixed(
-                "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be \
-                 specified.",
-            ));
+            let (name, ids) =
+                if has_group { ("xreadgroup", " or '>'") } else { ("xread", ", '+', or '$'") };
+            return Err(Error::new(format!(
+                "ERR Unbalanced '{name}' list of streams: for each stream key an ID{ids} must be \
+                 specified."
+            )));
         }
         if has_group && read.group.is_none() {
             return Err(Error::fixed("ERR Missing GROUP option for XREADGROUP"));
@@ -113,11 +114,12 @@ impl<'a> StreamRead<'a> {
                 Ok(stream.and_then(|it| it.iter().next_back()?.id.previous()).or(Some(last_id)))
             }
             (b">", Some(_)) => Ok(None),
-            (b"$", Some(_)) => Err(Error::fixed(
-                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the \
+            (b"$" | b"+", Some(_)) => Err(Error::new(format!(
+                "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the \
                  history of this consumer by specifying a proper ID, or use the > ID to get new \
-                 messages. The $ ID would just return an empty result set.",
-            )),
+                 messages. The {0} ID would just return an empty result set.",
+                arg.escape_ascii()
+            ))),
             (b">", None) => Err(Error::fixed(
                 "ERR The > ID can be specified only when calling XREADGROUP using the GROUP \
                  <group> <consumer> option.",
@@ -156,9 +158,7 @@ pub(super) fn xread(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
             Some(after) => reader.deliver_again((key, group), stream, after),
             None => reader.deliver((key, group), stream),
         }
-        if reader.streams > before {
-            see_consumer(cx.keys, key, group, read.consumer)?;
-        }
+        see_consumer(cx.keys, key, group, read.consumer, reader.streams > before)?;
     }
     match (reader.streams, cx.reply.protocol) {
         (0, _) => cx.reply.null_array(),

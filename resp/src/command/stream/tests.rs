@@ -23,7 +23,7 @@ fn entries_are_claimed_only_after_their_idle_time() {
     session.advance_ms(500);
     session.check(&[
         ("XPENDING s g - + 9", "*1 *4 $3 1-0 $1 a :500 :1"),
-        ("XINFO CONSUMERS s g", "*1 *6 $4 name $1 a $7 pending :1 $4 idle :500"),
+        ("XINFO CONSUMERS s g", "*1 *8 $4 name $1 a $7 pending :1 $4 idle :500 $8 inactive :500"),
         ("XCLAIM s g b 501 1 JUSTID", "*0"),
         ("XAUTOCLAIM s g b 500 0 JUSTID", "*3 $3 0-0 *1 $3 1-0 *0"),
         ("XPENDING s g - + 9", "*1 *4 $3 1-0 $1 b :0 :1"),

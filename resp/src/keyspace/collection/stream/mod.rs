@@ -6,6 +6,7 @@
 mod entries;
 mod group;
 mod id;
+mod progress;
 
 use std::collections::BTreeMap;
 use std::mem::replace;
@@ -18,6 +19,7 @@ use self::entries::Entries;
 pub(crate) use self::entries::StreamEntry;
 pub(crate) use self::group::{Consumer, Cursor, Delivery, Group};
 pub(crate) use self::id::StreamId;
+pub(crate) use self::progress::Progress;
 use super::edit_log::EditLog;
 use super::elements::Elements;
 
