@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::input::{Input, Invalid, Result, decimal, ensure};
-use super::output::trailer_len;
+use super::output::trailer;
 use crate::protocol::parse_i64;
 
 #[derive(Clone, Copy)]
@@ -78,7 +78,9 @@ fn listpack_item<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>> {
         first @ 0xf1..=0xf4 => input.decimal([2, 3, 4, 8][usize::from(first - 0xf1)])?,
         _ => return Err(Invalid::Format),
     };
-    input.take(trailer_len(before - input.0.len()))?;
+    for expected in trailer(before - input.0.len(), input.0.first() == Some(&0)) {
+        ensure(input.byte()? == expected)?;
+    }
     Ok(item)
 }
 

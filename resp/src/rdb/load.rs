@@ -2,7 +2,7 @@
 
 use super::compact::{Compact, Items};
 use super::input::{Budget, Input, Invalid, Result, ensure};
-use super::stream::{self, STREAM, STREAM_2, STREAM_3, STREAM_4};
+use super::stream::{self, STREAM, STREAM_2, STREAM_3, STREAM_4, STREAM_5};
 use crate::keyspace::{AnyCollection, Collection as _, End, Hash, List, Set, SortedSet, Value};
 use crate::protocol::parse_f64;
 
@@ -41,12 +41,23 @@ pub(super) fn value(body: &[u8], bytes_max: usize) -> Result<Loaded> {
     let (input, budget) = (&mut Input(body), &mut Budget(bytes_max));
     let loaded = match input.byte()? {
         STRING => Loaded::String(input.string(budget)?.into_owned()),
-        encoding @ (STREAM | STREAM_2 | STREAM_3 | STREAM_4) => {
+        encoding @ (STREAM | STREAM_2 | STREAM_3 | STREAM_4 | STREAM_5) => {
             Loaded::Collection(stream::load(encoding, input, budget)?.wrap())
         }
         encoding => Loaded::Collection(collection(encoding, input, budget)?),
     };
     ensure(input.0.is_empty()).map(|()| loaded)
+}
+
+/// Names the feature for which an encoding is refused.
+pub(crate) const fn feature_of(encoding: u8) -> &'static str {
+    match encoding {
+        6 | 7 => "modules",
+        22..=25 => "hash fields with a TTL",
+        STREAM_4 | STREAM_5 => "idempotent producers",
+        28 => "arrays",
+        _ => "reader for it, but `weft redis import` works with any encoding",
+    }
 }
 
 fn collection(encoding: u8, input: &mut Input<'_>, budget: &mut Budget) -> Result<AnyCollection> {

@@ -1,7 +1,7 @@
 //! Redis' serialisation of values, for `DUMP`, `RESTORE` and `redis-cli --rdb`.
 //!
-//! Values are written as Redis 7.0 reads them. The encodings of Redis 2.6 to 8 can be read, except
-//! for modules, hash fields with a TTL and the idempotency records of streams.
+//! Values are written as Redis 7.0 reads them. The formats of Redis 2.6 to 8.8 can be read, except
+//! for modules, arrays, hash fields with a TTL and the idempotency records of streams.
 
 mod compact;
 mod input;
@@ -14,7 +14,7 @@ mod tests;
 use crc::{CRC_64_REDIS, Crc, Digest, Table};
 
 pub(crate) use self::input::Invalid;
-pub(crate) use self::load::Loaded;
+pub(crate) use self::load::{Loaded, feature_of};
 use self::output::{put_length, put_string};
 use crate::keyspace::{AnyCollection, Value};
 

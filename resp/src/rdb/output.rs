@@ -15,9 +15,15 @@ pub(super) fn put_string(out: &mut Vec<u8>, string: &[u8]) {
     out.extend_from_slice(string);
 }
 
-/// Returns the size of the length that follows an item of a listpack.
-pub(super) fn trailer_len(item_len: usize) -> usize {
-    1 + [128, 16_383, 2_097_151, 268_435_455].partition_point(|&bound| bound <= item_len)
+/// Returns the bytes that follow an item of a listpack: its length, in groups of seven bits.
+///
+/// Redis 7 starts with a group of zeros if the length fills two or more groups with ones. Redis 8.8
+/// and Valkey 9.1 omit that *padding*, and no server reads both forms.
+pub(super) fn trailer(item_len: usize, is_padded: bool) -> impl Iterator<Item = u8> {
+    let last = (item_len + usize::from(is_padded && item_len > 0x7f)).max(1).ilog2() / 7;
+    (0..=last)
+        .rev()
+        .map(move |place| (item_len >> (7 * place)) as u8 & 0x7f | u8::from(place < last) << 7)
 }
 
 #[derive(Default)]
@@ -53,9 +59,7 @@ impl Listpack {
         let len = head.len() + body.len();
         self.items.extend_from_slice(head);
         self.items.extend_from_slice(body);
-        for (index, place) in (0..trailer_len(len)).rev().enumerate() {
-            self.items.push((len >> (7 * place)) as u8 & 0x7f | u8::from(index > 0) << 7);
-        }
+        self.items.extend(trailer(len, true));
         self.count += 1;
     }
 }

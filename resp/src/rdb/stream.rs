@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::compact::{Compact, Items};
 use super::input::{Budget, Input, Invalid, Result, ensure};
 use super::output::{Listpack, put_length, put_string};
-use crate::keyspace::{Cursor, Delivery, History, Stream, StreamEntry, StreamId};
+use crate::keyspace::{Cursor, Delivery, History, Progress, Stream, StreamEntry, StreamId};
 
 pub(super) const STREAM: u8 = 15;
 /// Adds the counters of added and read entries.
@@ -17,6 +17,8 @@ pub(super) const STREAM_2: u8 = 19;
 pub(super) const STREAM_3: u8 = 21;
 /// Adds idempotency records.
 pub(super) const STREAM_4: u8 = 26;
+/// Adds the pending entries that `XNACK` has released.
+pub(super) const STREAM_5: u8 = 27;
 
 const IS_DELETED: u64 = 1;
 const SHARES_FIELDS: u64 = 2;
@@ -44,11 +46,12 @@ pub(super) fn load(encoding: u8, input: &mut Input<'_>, budget: &mut Budget) -> 
         load_group(&mut stream, encoding, input, budget)?;
     }
     if encoding >= STREAM_4 {
-        // Two settings, the number of producers and two counters.
-        let numbers = (0..5).map(|_| input.length()).collect::<Result<Vec<_>>>();
-        if !matches!(numbers.as_deref(), Ok([_, _, 0, _, _])) {
+        let _settings = [input.length()?, input.length()?];
+        let producers = input.length()?;
+        if producers > 0 {
             return Err(Invalid::Unsupported(encoding));
         }
+        let _counters = [input.length()?, input.length()?];
     }
     Ok(stream)
 }
@@ -90,33 +93,51 @@ fn load_group(
     budget: &mut Budget,
 ) -> Result<()> {
     let (name, last_id) = (input.string(budget)?, load_id(input)?);
-    let entries_read = if encoding >= STREAM_2 { input.length()? } else { u64::MAX };
+    let entries_read = if encoding >= STREAM_2 {
+        Some(input.length()?).filter(|&count| count < u64::MAX)
+    } else {
+        Progress::of(stream).rank(last_id)
+    };
     ensure(stream.group(&name).is_none())?;
     budget.charge(name.len())?;
-    let entries_read = Some(entries_read).filter(|&count| count < u64::MAX);
     stream.set_cursor(&name, Some(Cursor { last_id, entries_read }));
     let mut unowned = BTreeMap::new();
     for _ in 0..input.length()? {
         let (id, at) = (load_raw_id(input)?, i64::from_le_bytes(input.array()?));
-        ensure(unowned.insert(id, (at, input.length()?)).is_none())?;
+        let delivery = Delivery { consumer: Box::default(), at, count: input.length()? };
+        ensure(unowned.insert(id, delivery).is_none())?;
     }
     for _ in 0..input.length()? {
         let consumer = input.string(budget)?;
         budget.charge(name.len() + consumer.len())?;
         stream.set_seen(&name, &consumer, Some(i64::from_le_bytes(input.array()?)));
         input.take(if encoding >= STREAM_3 { size_of::<i64>() } else { 0 })?;
-        for _ in 0..input.length()? {
-            let id = load_raw_id(input)?;
-            let (at, count) = unowned.remove(&id).ok_or(Invalid::Format)?;
-            budget.charge(name.len() + consumer.len())?;
-            stream.set_delivery(
-                &name,
-                id,
-                Some(Delivery { consumer: (*consumer).into(), at, count }),
-            );
-        }
+        load_deliveries(stream, &name, &consumer, &mut unowned, input, budget)?;
+    }
+    if encoding >= STREAM_5 {
+        // A delivery needs a consumer, so released entries get the one with the empty name. Their
+        // time is zero, which lets any other claim them.
+        load_deliveries(stream, &name, b"", &mut unowned, input, budget)?;
     }
     ensure(unowned.is_empty())
+}
+
+/// Reads a list of IDs, and moves their deliveries from `unowned` to a consumer.
+fn load_deliveries(
+    stream: &mut Stream,
+    group: &[u8],
+    consumer: &[u8],
+    unowned: &mut BTreeMap<StreamId, Delivery>,
+    input: &mut Input<'_>,
+    budget: &mut Budget,
+) -> Result<()> {
+    for _ in 0..input.length()? {
+        let id = load_raw_id(input)?;
+        let delivery = unowned.remove(&id).ok_or(Invalid::Format)?;
+        budget.charge(group.len() + consumer.len())?;
+        stream.set_delivery(group, id, Some(Delivery { consumer: consumer.into(), ..delivery }));
+    }
+    Ok(())
 }
 
 fn load_id(input: &mut Input<'_>) -> Result<StreamId> {
@@ -146,7 +167,8 @@ pub(super) fn put(out: &mut Vec<u8>, stream: &Stream) {
         for (id, delivery) in &group.pending {
             out.extend(id.to_bytes());
             out.extend(delivery.at.to_le_bytes());
-            put_length(out, delivery.count);
+            // Redis reports it as signed, and `XNACK FATAL` starts it at the maximum.
+            put_length(out, delivery.count.min(i64::MAX.cast_unsigned()));
         }
         put_length(out, group.consumers.len() as u64);
         for (name, consumer) in &group.consumers {

@@ -48,3 +48,25 @@ fn damaged_payload_is_refused_and_changes_nothing() {
     assert!(restore(&mut session, b"\x18\0").contains("fields with a TTL"));
     assert_eq!(session.run("GET k"), "$3 old");
 }
+
+#[test]
+fn listpack_trailer_must_match_its_item() {
+    let mut session = Session::new();
+    assert_eq!(restore(&mut session, b"\x14\x0a\x0a\0\0\0\x01\0\x81a\x02\xff"), "+OK");
+    let reply = restore(&mut session, b"\x14\x0a\x0a\0\0\0\x01\0\x81a\x03\xff");
+    assert_eq!(reply, "-ERR Bad data format");
+}
+
+#[test]
+fn entries_read_is_estimated_for_a_stream_of_redis_6() {
+    // Redis 6.2 wrote this for the entries 1-0 and 2-0, and a group that has read both.
+    let body =
+        b"\x0f\x01\x10\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0((\0\0\0\x0f\0\x02\x01\0\x01\x01\x01\
+        \x81f\x02\0\x01\x02\x01\0\x01\0\x01\x81v\x02\x04\x01\x02\x01\x01\x01\0\x01\x81v\x02\x04\x01\
+        \xff\x02\x02\0\x01\x01g\x02\0\0\0";
+    let mut session = Session::new();
+    assert_eq!(restore(&mut session, body), "+OK");
+    session.run("XADD k 3 f v");
+    let groups = session.run("XINFO GROUPS k");
+    assert!(groups.ends_with("entries-read :2 $3 lag :1"), "{groups}");
+}

@@ -100,8 +100,8 @@ fn refusal(invalid: Invalid) -> Error {
         Invalid::Checksum => Error::fixed("ERR DUMP payload version or checksum are wrong"),
         Invalid::Format => Error::fixed("ERR Bad data format"),
         Invalid::Unsupported(encoding) => Error::limit(format!(
-            "ERR Bad data format: RDB type {encoding} is not supported; Weft has no modules, hash \
-             fields with a TTL or idempotent producers"
+            "ERR Bad data format: RDB type {encoding} is not supported; Weft has no {}",
+            rdb::feature_of(encoding)
         )),
         Invalid::TooLarge => {
             Error::limit("ERR the value is too large for RESTORE; copy it with `weft redis import`")
