@@ -18,8 +18,8 @@ has() { command -v "$1" > /dev/null; }
 known=(
   actionlint cargo-deny cargo-nextest chromium curl faketime firefox-esr groupadd ip iptables jq kcat
   mariadbd mdbook memcached nats-server nginx node openssl postgres prometheus
-  prometheus-redis-exporter python3 python3-dev python3.10 python3.14 qemu redis-server script
-  shasum shellcheck skopeo systemd-analyze umoci vagrant valgrind varnishd weed
+  prometheus-redis-exporter python3 python3-dev python3.10 python3.14 qemu redis-8.8 redis-server
+  script shasum shellcheck skopeo systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd weed
 )
 (($# > 0)) || set -- "${known[@]}"
 
@@ -95,11 +95,11 @@ conda() {
   micromamba create --yes --quiet --prefix "$tools/$1" --channel conda-forge "$2"
 }
 
-# from_conda PROGRAM PACKAGE=VERSION
+# from_conda COMMAND PACKAGE=VERSION [PROGRAM]: PROGRAM is the command's name in the package.
 from_conda() {
   has "$1" && return
   conda "$1" "$2"
-  ln -sf "../$1/bin/$1" "$tools/bin"
+  ln -sf "../$1/bin/${3-$1}" "$tools/bin/$1"
 }
 
 for tool in "$@"; do
@@ -120,6 +120,8 @@ for tool in "$@"; do
     prometheus) extract prometheus prometheus promtool ;;
     # The PATH is ignored, because pyenv puts commands there for versions that it will not run.
     python3.*) [ -x "$tools/$tool/bin/python3" ] || conda "$tool" "python=${tool#python}" ;;
+    redis-8.8) from_conda "$tool" redis-server=8.8.0 redis-server ;;
+    valkey-9.1) from_conda "$tool" valkey-server=9.1.0 valkey-server ;;
     weed) from_conda weed seaweedfs=4.18 ;; # the S3 server of the tests
     # The pinned Redis clients and test tools need newer interpreters than some distributions have.
     node)

@@ -50,7 +50,7 @@ check_clippy() {
 }
 
 tools[agents]="root cargo-nextest curl faketime memcached nats-server openssl prometheus qemu
-  redis-server script systemd-analyze valgrind"
+  redis-8.8 redis-server script systemd-analyze valgrind valkey-9.1"
 build_agents() {
   step "agents: build" nextest_build agents -p weft-agent --tests
   step "agents: build the tutorial" cargo build --locked -p weft-features -p weft-mesh --example tutorial
@@ -58,7 +58,7 @@ build_agents() {
 test_agents() { step "agents" nextest_run agents 'not test(::released::)' --run-ignored only; }
 
 tools[servers]="cargo-nextest curl kcat mariadbd memcached nats-server nginx openssl postgres
-  redis-server varnishd weed"
+  redis-8.8 redis-server valkey-9.1 varnishd weed"
 build_servers() {
   step "servers: build" nextest_build servers --package=weft-{bench-staleness,broker,resp,store} \
     --test={brokers,differential,sinks,staleness,stores}

@@ -2,6 +2,7 @@
 
 use crate::client::Value;
 use crate::generate::Command;
+use crate::reference::Reference;
 
 /// How far the servers may disagree on a deadline that each computed from its own clock reading.
 const CLOCK_TOLERANCE_SECONDS: u64 = 60;
@@ -10,13 +11,17 @@ const CLOCK_TOLERANCE_SECONDS: u64 = 60;
 const EXPLICIT_DEADLINE_SECONDS: u64 = 7_000_000_000;
 
 /// Compares the replies of one connection, in order.
-#[derive(Default)]
 pub(crate) struct Comparer {
+    pub(crate) reference: Reference,
     /// The commands of the open transaction, which determine how to compare the items of EXEC.
     queued: Vec<Command>,
 }
 
 impl Comparer {
+    pub(crate) const fn new(reference: Reference) -> Self {
+        Self { reference, queued: Vec::new() }
+    }
+
     pub(crate) fn agree(&mut self, command: &Command, redis: &Value, weft: &Value) -> bool {
         if redis.is("+QUEUED") {
             self.queued.push(command.clone());
@@ -27,13 +32,14 @@ impl Comparer {
         {
             let mut items = self.queued.iter().zip(redis.iter().zip(weft));
             return redis.len() == weft.len()
-                && items.all(|(command, (redis, weft))| agree(command, redis, weft));
+                && items
+                    .all(|(command, (redis, weft))| agree(self.reference, command, redis, weft));
         }
-        agree(command, redis, weft)
+        agree(self.reference, command, redis, weft)
     }
 }
 
-fn agree(command: &Command, redis: &Value, weft: &Value) -> bool {
+fn agree(reference: Reference, command: &Command, redis: &Value, weft: &Value) -> bool {
     let name = command.name();
     if let (Some(redis @ 1..), Some(weft @ 1..)) = (redis.integer(), weft.integer()) {
         let per_second = if name.starts_with('P') { 1000 } else { 1 };
@@ -48,7 +54,11 @@ fn agree(command: &Command, redis: &Value, weft: &Value) -> bool {
             return redis.abs_diff(weft) <= CLOCK_TOLERANCE_SECONDS * per_second;
         }
     }
-    normalize(&name, redis.clone()) == normalize(&name, weft.clone())
+    let [redis, weft] = [redis.clone(), weft.clone()].map(|mut reply| {
+        reference.reconcile(&name, &mut reply);
+        normalize(&name, reply)
+    });
+    redis == weft
 }
 
 fn normalize(name: &str, mut reply: Value) -> Value {
@@ -75,7 +85,8 @@ fn normalize(name: &str, mut reply: Value) -> Value {
 
 /// Erases the figures about a stream that depend on the clock or on its representation.
 fn erase_times_and_nodes(value: &mut Value) {
-    const FIELDS: [&str; 4] = ["radix-tree-keys", "radix-tree-nodes", "idle", "seen-time"];
+    const FIELDS: [&str; 6] =
+        ["radix-tree-keys", "radix-tree-nodes", "idle", "inactive", "seen-time", "active-time"];
     let Value::Aggregate(_, items) = value else { return };
     if let [Value::Bulk(_), .., time, count] = &mut items[..]
         && time.integer().and(count.integer()).is_some()
@@ -134,11 +145,16 @@ fn comparison_ignores_only_unspecified_differences() {
         ("SPOP", array(&["a"]), array(&["b"]), true),
         ("SPOP", array(&["a"]), array(&[]), false),
         ("SPOP", line("$-1"), line("*-1"), false),
+        ("ZSCORE", line(",0.1"), line(",0.10000000000000002"), false),
+        ("XINFO", array(&["length", "1"]), array(&["length", "2"]), false),
         ("TTL", line(":1000"), line(":999"), true),
         ("TTL", line(":-1"), line(":-2"), false),
         ("PEXPIRETIME", line(":7000000000000"), line(":7000000000001"), false),
     ];
     for (name, redis, weft, expected) in cases {
-        assert_eq!(agree(&Command::new(&[name]), &redis, &weft), expected, "{name} {redis} {weft}");
+        for reference in [Reference::Redis7, Reference::Redis8, Reference::Valkey] {
+            let agrees = agree(reference, &Command::new(&[name]), &redis, &weft);
+            assert_eq!(agrees, expected, "{reference:?} {name} {redis} {weft}");
+        }
     }
 }

@@ -57,10 +57,10 @@ impl fmt::Display for Command {
     }
 }
 
-/// Returns the sequence for `seed`. It concentrates on one family, so that commands interact.
-pub(crate) fn sequence(seed: u64) -> Vec<Batch> {
+/// Returns the sequence for `seed`. It focuses on one of `families`, so that commands interact.
+pub(crate) fn sequence(seed: u64, families: &[&[&str]]) -> Vec<Batch> {
     let mut generator = Generator { rng: Rng::with_seed(seed), last_key: "", last_count: 1 };
-    let focus = generator.pick(FAMILIES);
+    let focus = generator.pick(families);
     let commands = POPULATE.iter().chain(POPULATE).flat_map(|it| generator.expand(it)).collect();
     let mut batches = vec![Batch { client: 0, commands }];
     for _ in 0..BATCHES {

@@ -1,4 +1,4 @@
-//! Differential test against `redis-server` 7.0.
+//! Differential test against Redis 7.0, Redis 8.8 and Valkey 9.1.
 //!
 //! Each seed yields a sequence of commands, which two clients send both to Redis and to one of two
 //! Weft agents. The replies must agree. So must the keyspace events and the final contents, both as
@@ -11,8 +11,10 @@ mod client;
 pub mod common;
 mod compare;
 mod generate;
+mod reference;
 mod serialized;
 mod servers;
+mod streams;
 #[cfg(feature = "strong")]
 mod strong;
 mod templates;
@@ -27,6 +29,7 @@ use weft_test_support::seeds::sweep;
 use client::{Client, Value};
 use compare::Comparer;
 use generate::{Command, DATABASES};
+use reference::Reference;
 use servers::Servers;
 
 const DEFAULT_SEEDS: Range<u64> = 0..120;
@@ -41,7 +44,17 @@ type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 #[test]
 fn random_sequences_agree_with_redis() {
-    check_seeds(&Servers::start(), DEFAULT_SEEDS, run);
+    check_seeds(&Servers::start(Reference::Redis7), DEFAULT_SEEDS, run);
+}
+
+#[test]
+fn random_sequences_agree_with_redis_8() {
+    check_seeds(&Servers::start(Reference::Redis8), 0..24, run);
+}
+
+#[test]
+fn random_sequences_agree_with_valkey() {
+    check_seeds(&Servers::start(Reference::Valkey), 24..36, run);
 }
 
 fn check_seeds(
@@ -57,7 +70,11 @@ fn check_seeds(
         })
         .take(FAILURES_MAX)
         .collect();
-    assert!(failed.is_empty(), "Weft differs from Redis with the seeds {failed:?}");
+    assert!(
+        failed.is_empty(),
+        "Weft differs from {:?} with the seeds {failed:?}",
+        servers.reference
+    );
 }
 
 fn run(servers: &Servers, seed: u64, transcript: &mut String) -> Outcome {
@@ -67,7 +84,7 @@ fn run(servers: &Servers, seed: u64, transcript: &mut String) -> Outcome {
     };
     let protocol = if seed % 4 < 2 { "2" } else { "3" };
     writeln!(transcript, "RESP{protocol} through the {role}")?;
-    let connect = |agent| Pair::connect(servers.redis, agent, protocol);
+    let connect = |agent| Pair::connect(servers, agent, protocol);
 
     let mut control = connect(agent)?;
     control.call(&["FLUSHALL"])?;
@@ -76,7 +93,7 @@ fn run(servers: &Servers, seed: u64, transcript: &mut String) -> Outcome {
     subscriber.call(&["PSUBSCRIBE", "__key*"])?;
 
     let mut clients = [connect(agent)?, connect(agent)?];
-    for batch in generate::sequence(seed) {
+    for batch in servers.reference.sequence(seed) {
         for command in &batch.commands {
             writeln!(transcript, "  client {}: {command}", batch.client)?;
         }
@@ -118,7 +135,7 @@ fn compare_events(subscriber: &mut Pair) -> Outcome {
     let mut recent = Vec::new();
     loop {
         let (redis, weft) = (subscriber.redis.receive()?, subscriber.weft.receive()?);
-        if redis != weft {
+        if !subscriber.comparer.reference.is_same_event(&redis, &weft) {
             let recent = recent[recent.len().saturating_sub(8)..].join("\n         ");
             let report = format!("after: {recent}\n  Redis: {redis}\n  Weft:  {weft}");
             return Err(format!("keyspace events differ\n  {report}").into());
@@ -138,11 +155,11 @@ struct Pair {
 }
 
 impl Pair {
-    fn connect(redis: SocketAddr, weft: SocketAddr, protocol: &str) -> Outcome<Self> {
-        let (mut redis, mut weft) = (Client::connect(redis)?, Client::connect(weft)?);
+    fn connect(servers: &Servers, weft: SocketAddr, protocol: &str) -> Outcome<Self> {
+        let (mut redis, mut weft) = (Client::connect(servers.redis)?, Client::connect(weft)?);
         redis.call(&["HELLO", protocol])?;
         weft.call(&["HELLO", protocol])?;
-        Ok(Self { redis, weft, comparer: Comparer::default() })
+        Ok(Self { redis, weft, comparer: Comparer::new(servers.reference) })
     }
 
     /// Runs `commands` on both servers and returns Redis' replies, if Weft's agree.

@@ -1,8 +1,9 @@
 //! Each server restores the other's `DUMP` of every key, and must then have the same contents.
 
 use crate::client::Value;
+use crate::reference::Reference;
 use crate::servers::Servers;
-use crate::{Outcome, Pair, check_seeds, compare_contents, generate};
+use crate::{Outcome, Pair, check_seeds, compare_contents};
 
 /// Writes integers of every width, and strings that Redis compresses or gives longer lengths.
 const ENCODINGS: &str = "
@@ -20,17 +21,25 @@ const ENCODINGS: &str = "
 
 #[test]
 fn dumped_values_are_restored_by_the_other_server() {
-    check_seeds(&Servers::start(), 0..16, run);
+    check_seeds(&Servers::start(Reference::Redis7), 0..16, run);
+}
+
+#[test]
+fn dumped_values_are_exchanged_with_current_servers() {
+    for reference in [Reference::Redis8, Reference::Valkey] {
+        check_seeds(&Servers::start(reference), 0..2, run);
+    }
 }
 
 fn run(servers: &Servers, seed: u64, _: &mut String) -> Outcome {
-    let connect = || Pair::connect(servers.redis, servers.follower, "2");
+    let connect = || Pair::connect(servers, servers.follower, "2");
     let (mut pair, mut writer) = (connect()?, connect()?);
     pair.call(&["FLUSHALL"])?;
-    for batch in generate::sequence(seed) {
+    for batch in servers.reference.sequence(seed) {
         writer.pipeline(&batch.commands)?;
     }
-    if seed < 2 {
+    // Weft writes one format, so one server is enough to read all of it.
+    if seed == 0 || seed == 1 && servers.reference == Reference::Redis7 {
         assert!(pair.call(&["EVAL", ENCODINGS, "0"])?.is("$-1"));
     }
     for key in pair.call(&["KEYS", "*"])?.items().iter().map(Value::text) {
@@ -49,8 +58,8 @@ fn run(servers: &Servers, seed: u64, _: &mut String) -> Outcome {
 
 #[test]
 fn slow_log_abridges_commands_as_redis_does() -> Outcome {
-    let servers = Servers::start();
-    let mut pair = Pair::connect(servers.redis, servers.follower, "2")?;
+    let servers = Servers::start(Reference::Redis7);
+    let mut pair = Pair::connect(&servers, servers.follower, "2")?;
     let long = "x".repeat(200);
     pair.call(&["CONFIG", "SET", "slowlog-log-slower-than", "0", "slowlog-max-len", "6"])?;
     pair.call(&[&["RPUSH", &long][..], &["item"; 40]].concat())?;

@@ -3,7 +3,8 @@
 use std::fmt::Write as _;
 use std::ops::Range;
 
-use crate::generate::{self, Command};
+use crate::generate::Command;
+use crate::reference::Reference;
 use crate::servers::Servers;
 use crate::{Outcome, Pair, check_seeds, compare_contents};
 
@@ -12,7 +13,12 @@ const DEFAULT_SEEDS: Range<u64> = 0..12;
 
 #[test]
 fn random_sequences_in_a_strong_database_agree_with_redis() {
-    check_seeds(&Servers::start_strong(), DEFAULT_SEEDS, run);
+    check_seeds(&Servers::start_strong(Reference::Redis7), DEFAULT_SEEDS, run);
+}
+
+#[test]
+fn streams_in_a_strong_database_agree_with_redis_8() {
+    check_seeds(&Servers::start_strong(Reference::Redis8), 0..1, run);
 }
 
 /// Runs a sequence with one client on each agent, so that both must see each other's writes at once.
@@ -20,15 +26,17 @@ fn run(servers: &Servers, seed: u64, transcript: &mut String) -> Outcome {
     let protocol = if seed % 4 < 2 { "2" } else { "3" };
     let mut agents = [servers.leader, servers.follower];
     agents.rotate_left(usize::from(seed % 2 == 1));
-    let connect = |index: usize| Pair::connect(servers.redis, agents[index], protocol);
+    let connect = |index: usize| Pair::connect(servers, agents[index], protocol);
     let mut clients = [connect(0)?, connect(1)?];
     clients[0].call(&["FLUSHDB"])?;
 
     let mut is_queueing = [false; 2];
-    for batch in generate::sequence(seed) {
+    for batch in servers.reference.sequence(seed) {
         let is_queueing = &mut is_queueing[batch.client];
         for command in &batch.commands {
-            if is_refused(command, *is_queueing) {
+            // These sequences change many consumer groups, which only here breaks a watch.
+            let may_abort = servers.reference == Reference::Redis8 && command.name() == "WATCH";
+            if may_abort || is_refused(command, *is_queueing) {
                 continue;
             }
             writeln!(transcript, "  client {}: {command}", batch.client)?;

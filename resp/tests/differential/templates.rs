@@ -25,6 +25,8 @@ pub(crate) const FAMILIES: &[&[&str]] = &[
     STREAM_GROUPS,
 ];
 
+pub(crate) const STREAM_FAMILIES: &[&[&str]] = &[STREAMS, STREAM_GROUPS];
+
 /// Commands that give a sequence some data to start with.
 pub(crate) const POPULATE: &[&str] = &[
     "MSET $string,$value+",
