@@ -61,6 +61,8 @@ mod script;
 mod server;
 
 pub use acl::{Users, UsersError};
+#[doc(hidden)]
+pub use command::Estimator;
 pub use config::{Config, DATABASES, Events, Eviction, ParseSettingError};
 pub use engine::Stats;
 pub use server::{BindError, InvalidListen, Listen, Listener, Server, StartError};

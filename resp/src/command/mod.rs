@@ -8,6 +8,7 @@ mod context;
 mod deadline;
 mod dispatch;
 mod error;
+mod estimator;
 mod float;
 mod isolation;
 mod refusal;
@@ -37,6 +38,7 @@ use std::sync::LazyLock;
 pub(crate) use self::context::{Block, Context, Effects};
 pub(crate) use self::dispatch::{admit, execute, make_room, memory_limit, needs_leader};
 pub(crate) use self::error::{Error, excerpt};
+pub use self::estimator::Estimator;
 #[cfg(feature = "strong")]
 pub(crate) use self::isolation::covers_database;
 pub(crate) use self::isolation::{STRONG_KEYS_MAX, check_isolation, check_nested_isolation};

@@ -7,10 +7,11 @@ use weft::extension::MemberId;
 use super::client_list::is_blocked;
 use super::{REDIS_VERSION, WEFT_VERSION};
 use crate::command::args::is;
-use crate::command::{Error, Usage};
+use crate::command::{Error, Usage, memory_limit};
 use crate::config::DATABASES;
 use crate::engine::client::{Client, ClientId};
 use crate::engine::{Engine, Stats};
+use crate::keyspace::Packing;
 
 /// The text of the reply, and the state that it describes.
 struct Report<'a> {
@@ -133,6 +134,12 @@ fn memory(report: &mut Report<'_>) {
     report.size("maxmemory", engine.config.max_memory.unwrap_or(0));
     report.field("maxmemory_policy", engine.config.eviction);
     report.field("mem_clients_normal", engine.buffered_bytes);
+    let limit = memory_limit(&engine.keyspace, &engine.config);
+    report.field("weft_maxmemory", limit.map_or(0, |(bytes, _)| bytes));
+    report.field("weft_is_packing", u8::from(engine.keyspace.packing != Packing::Never));
+    let strong = (0..DATABASES).filter(|&db| engine.config.strong_databases[db]);
+    report
+        .field("weft_strong_databases", Vec::from_iter(strong.map(|db| db.to_string())).join(" "));
 }
 
 fn statistics(report: &mut Report<'_>) {
