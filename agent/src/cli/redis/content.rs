@@ -15,6 +15,13 @@ pub(super) struct Record {
     pub(super) ttl: Option<(Duration, Range<Instant>)>,
 }
 
+/// A key that must be written, with what the target has now.
+pub(super) struct Change<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) old: Option<Record>,
+    pub(super) new: Record,
+}
+
 #[derive(PartialEq)]
 pub(super) enum Content {
     String(Bytes),

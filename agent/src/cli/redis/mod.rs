@@ -5,10 +5,16 @@
 
 mod content;
 mod copy;
+mod endpoint;
+mod failures;
+mod info;
+mod memory;
 mod progress;
 mod read;
 mod server;
 mod stream;
+#[cfg(feature = "brokers")]
+mod tls;
 mod write;
 
 use std::process::ExitCode;
@@ -29,18 +35,25 @@ fn examples(lines: &[&str]) -> String {
 /// Copy keys from or to a Redis server.
 ///
 /// Copies every type with its TTL, and then compares both sides. Keys of the same name are
-/// replaced, other keys stay, and the source is only read. Exits 1 after naming each key that was
-/// not copied. Running it again copies only what differs.
+/// replaced, other keys stay, and the source is only read. Exits 1 if any key was not copied, after
+/// naming each that Weft does not support and ten for any other cause. Running it again copies only
+/// what differs.
 ///
-/// A URL is `redis://[USER:PASSWORD@]HOST:PORT[/DB]`, `rediss://...` or `unix:PATH`. Percent-encode
-/// special characters in the password, and set SSL_CERT_FILE for a private certificate authority.
-/// The source's user needs `+@read +info +select`. Redis Cluster is refused.
+/// An import first estimates its memory, and copies nothing if that exceeds --resp-maxmemory. A
+/// copy stops as soon as the target is full, evicts a key or refuses all writes. Both exit 1.
+///
+/// A URL is `redis://[[USER:]PASSWORD@]HOST:PORT[/DB]`, `rediss://...` or `unix:PATH[?db=DB]`.
+/// Percent-encode special characters in the password, or put it in REDISCLI_AUTH. The options
+/// `username` and `password` work too, and one that may select other data is refused. Set
+/// SSL_CERT_FILE for a private certificate authority or a self-signed certificate. The source's
+/// user needs `+@read +info +select`. Redis Cluster, Sentinel and client certificates are not
+/// supported.
 ///
 /// A large key is held in memory and first built as weft-copy:ID, which expires two minutes after
 /// an interruption. The command waits up to 30 s for a server that is unreachable or loading. It
-/// exits 3 if a server is unreachable, and 4 if it refuses the user or a Redis source has
-/// restarted. The JSON output counts the keys that were `copied`, `verified` and `failed`, and the
-/// `other` keys in the target.
+/// exits 3 if a server is unreachable, and 4 if it refuses the user, is a replica without a link to
+/// its primary, or is a Redis source that has restarted. The JSON output counts the keys that were
+/// `copied`, `verified` and `failed`, and the `other` keys in the target.
 #[derive(Debug, Args)]
 #[command(after_long_help = examples(&[IMPORT, EXPORT]))]
 pub(super) struct RedisArgs {
@@ -77,7 +90,7 @@ pub(super) fn run(args: &RedisArgs) -> Result<ExitCode, Failure> {
     let (Direction::Import(servers) | Direction::Export(servers)) = &args.direction;
     let redis = Server::connect(&servers.url, "Redis", "URL")?;
     let agent = Server::connect(&servers.resp, "the agent", "--resp")?;
-    if agent.info("weft_version").is_none() {
+    if !agent.info.is_agent() {
         return Err(Failure::new(
             USAGE,
             "--resp does not lead to an agent; give the address of `weft agent --resp`",

@@ -6,20 +6,28 @@ use std::time::{Duration, Instant};
 use redis::{Cmd, FromRedisValue, RedisResult, Value, cmd, from_redis_value, pipe};
 
 use super::content::{Content, Record};
-use super::server::Server;
-use super::stream::{Bytes, PAGE_LEN, Stream};
+use super::server::{PAGE_LEN, Server};
+use super::stream::{Bytes, Stream};
 
 /// The keys of one batch take about this much memory, unless it has only one.
 const BATCH_BYTES: usize = 8 << 20;
 
+/// Returns the memory that each key takes, where the server tells it.
+pub(super) fn sizes<'a>(
+    server: &mut Server,
+    keys: impl Iterator<Item = &'a [u8]>,
+) -> RedisResult<Vec<Option<usize>>> {
+    let replies = server.try_all(keys.map(|key| cmd("MEMORY").arg(("USAGE", key)).take()))?;
+    let size = |reply| Some(from_redis_value::<Option<usize>>(reply).ok()?.unwrap_or(0));
+    Ok(replies.into_iter().map(|reply| reply.and_then(size)).collect())
+}
+
 /// Splits keys into batches. A server that does not tell their sizes gets small ones.
 pub(super) fn batches(server: &mut Server, keys: Vec<Bytes>) -> RedisResult<Vec<Vec<Bytes>>> {
-    let mut queries = pipe();
-    keys.iter().for_each(|key| _ = queries.cmd("MEMORY").arg("USAGE").arg(key));
-    let sizes = server.pipeline::<Value>(queries.ignore_errors())?;
+    let sizes = sizes(server, keys.iter().map(Vec::as_slice))?;
     let (mut batches, mut room) = (Vec::<Vec<_>>::new(), 0);
     for (key, size) in keys.into_iter().zip(sizes) {
-        let size = from_redis_value(size).unwrap_or(BATCH_BYTES / 16);
+        let size = size.unwrap_or(BATCH_BYTES / 16);
         match batches.last_mut().filter(|_| size <= room) {
             Some(batch) => batch.push(key),
             None => {
@@ -37,18 +45,45 @@ pub(super) fn records(server: &mut Server, keys: &[Bytes]) -> RedisResult<Vec<Op
     let (mut queries, start) = (pipe(), Instant::now());
     keys.iter().for_each(|key| _ = queries.cmd("TYPE").arg(key).cmd("PTTL").arg(key));
     let (heads, period) = (server.pipeline::<(String, i64)>(&queries)?, start..Instant::now());
-    queries.clear();
-    for (key, (kind, _)) in keys.iter().zip(&heads).filter(|_| keys.len() > 1) {
-        queries.add_command(page_query(kind, key, 0, PAGE_LEN));
-    }
-    let mut first_pages = server.pipeline::<Value>(&queries)?.into_iter();
-    let read = |(key, (kind, ttl_ms)): (&Bytes, (String, i64))| {
-        let mut pages =
-            Pages { server, kind: &kind, key, first: first_pages.next(), len: PAGE_LEN };
+    let kinds = || keys.iter().zip(heads.iter().map(|(kind, _)| kind.as_str()));
+    let first_pages =
+        server.try_all(kinds().map(|(key, kind)| page_query(kind, key, 0, PAGE_LEN)))?;
+    let streams = Vec::from_iter(kinds().filter(|it| it.1 == "stream").map(|it| &it.0[..]));
+    let (mut streams, mut records) = (Stream::read_all(server, &streams)?.into_iter(), Vec::new());
+    for ((key, (kind, ttl_ms)), first) in keys.iter().zip(heads).zip(first_pages) {
+        let content = match &*kind {
+            "stream" => streams.next().map(Content::Stream),
+            kind => Pages { server, kind, key, first, len: PAGE_LEN }.content()?,
+        };
         let ttl = u64::try_from(ttl_ms).ok().map(|ms| (Duration::from_millis(ms), period.clone()));
-        Ok(pages.content()?.filter(|_| ttl_ms >= -1).map(|content| Record { content, ttl }))
-    };
-    keys.iter().zip(heads).map(read).collect()
+        records.push(content.filter(|_| ttl_ms >= -1).map(|content| Record { content, ttl }));
+    }
+    if server.has_field_ttls {
+        mark_field_ttls(server, keys, &mut records)?;
+    }
+    Ok(records)
+}
+
+/// Marks the hashes that have a field with a TTL as unsupported.
+fn mark_field_ttls(
+    server: &mut Server,
+    keys: &[Bytes],
+    records: &mut [Option<Record>],
+) -> RedisResult<()> {
+    let (mut queries, mut owners) = (pipe(), Vec::new());
+    for (index, record) in records.iter().enumerate() {
+        let Some(Record { content: Content::Hash(hash), .. }) = record else { continue };
+        for fields in Vec::from_iter(hash.keys()).chunks(PAGE_LEN) {
+            queries.cmd("HPTTL").arg((&keys[index], "FIELDS", fields.len(), fields));
+            owners.push(index);
+        }
+    }
+    for (index, ttls) in owners.into_iter().zip(server.pipeline::<Vec<i64>>(&queries)?) {
+        if let Some(record) = records[index].as_mut().filter(|_| ttls.iter().any(|&it| it >= 0)) {
+            record.content = Content::Unsupported("Weft lacks TTLs of hash fields".to_owned());
+        }
+    }
+    Ok(())
 }
 
 fn page_query(kind: &str, key: &[u8], position: u64, len: usize) -> Cmd {
@@ -80,19 +115,14 @@ impl Pages<'_> {
             "list" => Some(self.list()?).filter(|items| !items.is_empty()).map(Content::List),
             "set" => self.scan::<Bytes>()?.map(|all| Content::Set(BTreeSet::from_iter(all))),
             "zset" => self.scan()?.map(|all| Content::SortedSet(BTreeMap::from_iter(all))),
-            "hash" => self.scan()?.map(|all| self.hash(all)).transpose()?,
-            "stream" => Some(Content::Stream(Stream::read(self.server, self.key)?)),
+            "hash" => self.scan()?.map(|all| Content::Hash(BTreeMap::from_iter(all))),
             other => Some(Content::Unsupported(format!("Weft lacks the type {other}"))),
         })
     }
 
     fn next<T: FromRedisValue>(&mut self, position: u64) -> RedisResult<T> {
-        match self.first.take() {
-            Some(page) => Ok(from_redis_value(page)?),
-            None => self
-                .server
-                .page(&mut self.len, |len| page_query(self.kind, self.key, position, len)),
-        }
+        let query = |len| page_query(self.kind, self.key, position, len);
+        self.server.page(self.first.take(), &mut self.len, query)
     }
 
     fn list(&mut self) -> RedisResult<Vec<Bytes>> {
@@ -116,18 +146,5 @@ impl Pages<'_> {
                 return Ok((!all.is_empty()).then_some(all));
             }
         }
-    }
-
-    fn hash(&mut self, fields: Vec<(Bytes, Bytes)>) -> RedisResult<Content> {
-        for page in fields.chunks(PAGE_LEN) {
-            let mut query = cmd("HPTTL").arg(self.key).arg("FIELDS").arg(page.len()).take();
-            page.iter().for_each(|(field, _)| _ = query.arg(field));
-            if self.server.has_field_ttls
-                && self.server.query::<Vec<i64>>(&query)?.iter().any(|&ttl| ttl >= 0)
-            {
-                return Ok(Content::Unsupported("Weft lacks TTLs of hash fields".to_owned()));
-            }
-        }
-        Ok(Content::Hash(fields.into_iter().collect()))
     }
 }

@@ -3,10 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use redis::{Client, Cmd, Connection, FromRedisValue, Pipeline, RedisError, RedisResult, cmd};
+use redis::{
+    Client, Cmd, ConnectionInfo, ConnectionLike, FromRedisValue, Pipeline, RedisError, RedisResult,
+    Value, cmd, from_redis_value, pipe,
+};
 use weft_resp::DATABASES;
 
+use super::endpoint::Endpoint;
+use super::info::Info;
 use crate::cli::exit::{AGENT, Failure, UNREACHABLE, USAGE};
+use crate::cli::output;
+
+/// The number of elements that one command reads, which keeps the source responsive.
+pub(super) const PAGE_LEN: usize = 512;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,102 +28,96 @@ pub(super) struct Server {
     pub(super) name: String,
     /// The database that its URL names.
     pub(super) named_db: Option<i64>,
+    /// Whether a hash of the selected database may have a field with a TTL.
     pub(super) has_field_ttls: bool,
-    client: Client,
-    connection: Connection,
+    pub(super) info: Info,
+    login: ConnectionInfo,
+    connection: Box<dyn ConnectionLike>,
     db: i64,
-    info: String,
 }
 
 impl Server {
     pub(super) fn connect(text: &str, role: &str, argument: &str) -> Result<Self, Failure> {
-        let url = to_url(text.trim());
-        if !url.contains("unix://") && (url.contains("?db=") || url.contains("&db=")) {
-            return Err(Failure::new(
-                USAGE,
-                format!("give the database of {argument} as in redis://HOST:PORT/2"),
+        let password = std::env::var("REDISCLI_AUTH").ok().filter(|it| !it.is_empty());
+        let Endpoint { logins, named_db, ignored } = Endpoint::parse(text, password.as_deref())
+            .map_err(|problem| Failure::new(USAGE, format!("invalid {argument}: {problem}")))?;
+        for option in ignored {
+            output::diagnostic(&format!(
+                "weft: warning: ignoring the option {option} of {argument}"
             ));
         }
-        let client = Client::open(url.as_str()).map_err(|error| {
-            let form = "redis://[USER:PASSWORD@]HOST:PORT[/DB], rediss://... or unix:PATH";
-            Failure::new(USAGE, format!("invalid {argument}: {error}; use {form}"))
-        })?;
-        let (info, name) = (client.get_connection_info(), client.get_connection_info().addr());
-        let (name, db) = (format!("{role} at {name}"), info.redis_settings().db());
-        let names_db = db != 0
-            || url.trim_end_matches('/').ends_with("/0")
-            || url.contains("/0?")
-            || url.contains("db=0");
-        let fail = |error: RedisError| {
+        let name = format!("{role} at {}", logins[0].addr());
+        let log_in = |login: &ConnectionInfo| -> RedisResult<Self> {
+            let mut connection = open(login)?;
+            let info = Info(cmd("INFO").query(&mut *connection)?);
+            let (name, login, db) = (name.clone(), login.clone(), named_db.unwrap_or(0));
+            Ok(Self { name, named_db, has_field_ttls: false, info, login, connection, db })
+        };
+        let mut result = log_in(&logins[0]);
+        for login in &logins[1..] {
+            result = match result {
+                // A refused password says more than a missing one.
+                Err(first) if !first.is_io_error() => log_in(login).map_err(|next| {
+                    if login.redis_settings().password().is_some() { next } else { first }
+                }),
+                result => result,
+            };
+        }
+        let mut server = result.map_err(|error| {
             let code = if error.is_io_error() { UNREACHABLE } else { AGENT };
-            Failure::new(
-                code,
-                format!(
-                    "cannot use {name}: {}; check the scheme, address and password of {argument}",
-                    describe(&error)
-                ),
-            )
-        };
-        let mut connection = open(&client).map_err(fail)?;
-        cmd("INFO").exec(&mut connection).map_err(fail)?;
-        let named_db = names_db.then_some(db);
-        let mut server = Self {
-            name,
-            named_db,
-            has_field_ttls: false,
-            client,
-            connection,
-            db,
-            info: String::new(),
-        };
+            let remedy = format!("check the scheme, address and password of {argument}");
+            Failure::new(code, format!("cannot use {name}: {}; {remedy}", describe(&error)))
+        })?;
+        server.check_role(&server.info)?;
         server.recover()?;
-        server.info = server.insist(&cmd("INFO"))?;
-        server.has_field_ttls =
-            server.query::<()>(cmd("HPTTL").arg(&["weft-copy", "FIELDS", "1", "-"])).is_ok();
-        if server.info("cluster_enabled") == Some("1") {
-            return Err(Failure::new(
-                USAGE,
-                format!("{} is a cluster, and only a single server can be copied", server.name),
-            ));
-        }
+        server.info = server.current_info()?;
         Ok(server)
     }
 
-    pub(super) fn info(&self, field: &str) -> Option<&str> {
-        self.info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
-    }
-
-    /// Returns whether streams count their entries, as they do from Redis 7 on.
-    pub(super) fn has_stream_counters(&self) -> bool {
-        let major = self.info("redis_version").and_then(|it| it.split('.').next()?.parse().ok());
-        major >= Some(7_u32)
+    pub(super) fn current_info(&mut self) -> Result<Info, Failure> {
+        self.insist(&cmd("INFO")).map(Info)
     }
 
     /// Returns the databases that may have keys. An agent does not list its strong ones.
     pub(super) fn databases(&mut self) -> Result<BTreeSet<i64>, Failure> {
-        if self.info("weft_version").is_some() {
+        if self.info.is_agent() {
             return Ok((0..).take(DATABASES).collect());
         }
-        let listing: String = self.insist(cmd("INFO").arg("keyspace"))?;
-        Ok(listing
-            .lines()
-            .filter_map(|it| it.strip_prefix("db")?.split_once(':')?.0.parse().ok())
-            .collect())
+        // A server that is loading lists only some, and refuses this.
+        self.insist::<()>(&cmd("DBSIZE"))?;
+        Info(self.insist(cmd("INFO").arg("keyspace"))?).databases().ok_or_else(|| {
+            let remedy = "name each in turn, as in redis://HOST:PORT/0";
+            Failure::new(USAGE, format!("{} does not list its databases; {remedy}", self.name))
+        })
     }
 
-    /// Fails if Redis has restarted, because a scan may then have missed keys. The cursors of an agent
-    /// stay valid.
+    /// Fails if Redis has restarted or lost its primary, because a pass may then have missed keys.
+    /// The cursors of an agent stay valid.
     pub(super) fn check_process(&mut self) -> Result<(), Failure> {
-        let current: String = self.insist(cmd("INFO").arg("server"))?;
-        if self.info("weft_version").is_none()
-            && self.info("run_id").is_some_and(|id| !current.contains(id))
-        {
+        let current = self.current_info()?;
+        if !self.info.is_agent() && self.info.get("run_id") != current.get("run_id") {
             return Err(Failure::new(
                 AGENT,
                 format!("{} has restarted; run the command again", self.name),
             ));
         }
-        Ok(())
+        self.check_role(&current)
+    }
+
+    /// Fails if the server does not have all the data that its clients use.
+    fn check_role(&self, info: &Info) -> Result<(), Failure> {
+        let (code, problem) = if info.get("cluster_enabled") == Some("1") {
+            (USAGE, "a cluster, and only a single server can be copied")
+        } else if info.get("sentinel_masters").is_some() {
+            (USAGE, "a Sentinel; give the address of the primary")
+        } else if info.get("master_link_status").is_some_and(|status| status != "up") {
+            let problem = "a replica that is not synchronised with its primary; wait for \
+                master_link_status:up, use the primary, or accept its data with `REPLICAOF NO ONE`";
+            (AGENT, problem)
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(code, format!("{} is {problem}", self.name)))
     }
 
     pub(super) fn select(&mut self, db: i64) -> Result<(), Failure> {
@@ -122,11 +125,31 @@ impl Server {
             self.insist::<()>(cmd("SELECT").arg(db))?;
             self.db = db;
         }
+        if !self.info.is_agent() {
+            let probe = cmd("HPTTL").arg(&["weft-copy", "FIELDS", "1", "-"]).take();
+            self.has_field_ttls = match self.current_info()?.has_field_ttls(db) {
+                Some(has_any) => has_any,
+                None => match self.query::<()>(&probe) {
+                    Ok(()) => true,
+                    Err(error) if is_transient(&error) => {
+                        self.recover().map(|()| self.query::<()>(&probe).is_ok())?
+                    }
+                    Err(error) => matches!(error.code(), Some("NOPERM" | "WRONGTYPE")),
+                },
+            };
+        }
         Ok(())
     }
 
+    /// Returns the next keys. The cursor starts at zero, and becomes `None` at the end.
+    pub(super) fn scan(&mut self, cursor: &mut Option<u64>) -> Result<Vec<Vec<u8>>, Failure> {
+        let (next, keys): (u64, _) = self.insist(cmd("SCAN").arg((*cursor, "COUNT", PAGE_LEN)))?;
+        *cursor = Some(next).filter(|&next| next != 0);
+        Ok(keys)
+    }
+
     pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> RedisResult<T> {
-        command.query(&mut self.connection)
+        command.query(&mut *self.connection)
     }
 
     pub(super) fn pipeline<T: FromRedisValue>(
@@ -136,19 +159,35 @@ impl Server {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
-        commands.query(&mut self.connection).map_err(|error| {
+        commands.query(&mut *self.connection).map_err(|error| {
             // The first error is the cause of the others.
             let first = error.clone().into_server_errors().and_then(|all| all.first().cloned());
             first.map_or(error, |(_, first)| first.into())
         })
     }
 
-    /// Requests a page of `len` elements, and lowers that number until an agent can send them.
+    /// Runs commands in one round trip. The reply to one that the server refuses is `None`.
+    pub(super) fn try_all(
+        &mut self,
+        commands: impl Iterator<Item = Cmd>,
+    ) -> RedisResult<Vec<Option<Value>>> {
+        let mut all = pipe();
+        commands.for_each(|command| _ = all.add_command(command));
+        let replies = self.pipeline::<Value>(all.ignore_errors())?;
+        Ok(replies.into_iter().map(|reply| reply.extract_error().ok()).collect())
+    }
+
+    /// Returns the page that was `fetched` ahead. Otherwise requests a page of `len` elements, and
+    /// lowers that number until an agent can send them.
     pub(super) fn page<T: FromRedisValue>(
         &mut self,
+        fetched: Option<Value>,
         len: &mut usize,
         command: impl Fn(usize) -> Cmd,
     ) -> RedisResult<T> {
+        if let Some(page) = fetched {
+            return Ok(from_redis_value(page)?);
+        }
         loop {
             match self.query(&command(*len)) {
                 Err(error) if *len > 1 && error.to_string().contains("output limit") => {
@@ -189,7 +228,7 @@ impl Server {
     }
 
     fn reconnect(&mut self) -> RedisResult<()> {
-        self.connection = open(&self.client)?;
+        self.connection = open(&self.login)?;
         if self.db != self.named_db.unwrap_or(0) {
             self.query::<()>(cmd("SELECT").arg(self.db))?;
         }
@@ -200,7 +239,15 @@ impl Server {
 pub(super) fn describe(error: &RedisError) -> String {
     match error.to_string() {
         _ if error.is_timeout() => "the server does not answer".to_owned(),
-        text if text.contains("certificate") => {
+        text if text.contains("CertificateRequired") => {
+            "the server requires a client certificate, which needs a TLS tunnel or \
+             `tls-auth-clients optional`"
+                .to_owned()
+        }
+        text if text.contains("CaUsedAsEndEntity") => {
+            "its self-signed certificate is not in the file that SSL_CERT_FILE names".to_owned()
+        }
+        text if text.contains("UnknownIssuer") || text.contains("no trusted certificate") => {
             format!("{text} (SSL_CERT_FILE names the trusted ones)")
         }
         text => text,
@@ -217,19 +264,28 @@ pub(super) fn is_transient(error: &RedisError) -> bool {
             .any(|cause| text.contains(cause))
 }
 
-fn open(client: &Client) -> RedisResult<Connection> {
-    let connection = client.get_connection_with_timeout(CONNECT_TIMEOUT)?;
-    connection.set_read_timeout(Some(IO_TIMEOUT))?;
-    connection.set_write_timeout(Some(IO_TIMEOUT))?;
-    Ok(connection)
+/// Returns whether an error concerns the server or the user, and not one key.
+pub(super) fn refuses_all_keys(error: &RedisError) -> bool {
+    const CODES: [&str; 8] =
+        ["BUSY", "MASTERDOWN", "MISCONF", "NOAUTH", "NOREPLICAS", "OOM", "READONLY", "STALE"];
+    let (code, detail) = (error.code().unwrap_or_default(), error.detail().unwrap_or_default());
+    match code {
+        "EXECABORT" => detail.split(' ').any(|word| CODES.contains(&word)),
+        "NOPERM" => detail.contains("to run the"),
+        _ => code == "TRYAGAIN" || CODES.contains(&code),
+    }
 }
 
-/// Accepts the addresses of `weft agent --resp` too.
-fn to_url(text: &str) -> String {
-    match text.strip_prefix("unix:") {
-        _ if text.contains("://") => text.to_owned(),
-        Some(path) => format!("unix://{}", std::path::absolute(path).unwrap_or_default().display()),
-        None if text.parse::<u16>().is_ok() => format!("redis://127.0.0.1:{text}"),
-        None => format!("redis://{text}"),
+fn open(login: &ConnectionInfo) -> RedisResult<Box<dyn ConnectionLike>> {
+    #[cfg(feature = "brokers")]
+    if let redis::ConnectionAddr::TcpTls { host, port, .. } = login.addr() {
+        let connection =
+            super::tls::TlsConnection::open(host, *port, login.redis_settings(), CONNECT_TIMEOUT)?;
+        connection.set_timeout(IO_TIMEOUT)?;
+        return Ok(Box::new(connection));
     }
+    let connection = Client::open(login.clone())?.get_connection_with_timeout(CONNECT_TIMEOUT)?;
+    connection.set_read_timeout(Some(IO_TIMEOUT))?;
+    connection.set_write_timeout(Some(IO_TIMEOUT))?;
+    Ok(Box::new(connection))
 }

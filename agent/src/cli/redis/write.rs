@@ -4,18 +4,17 @@ use std::mem::take;
 
 use redis::{Arg, Cmd, Pipeline, RedisResult, ToRedisArgs, cmd, pipe};
 
-use super::content::{Content, Record};
-use super::server::Server;
-use super::stream::PAGE_LEN;
+use super::content::{Change, Content, Record};
+use super::server::{PAGE_LEN, Server};
 
 /// A command or transaction takes no further element beyond this size.
 const PAGE_BYTES: usize = 1 << 20;
 /// How long the temporary key of an interrupted copy stays.
 const STAGING_TTL_SECONDS: u32 = 120;
 
-pub(super) fn records(server: &mut Server, records: &[(&[u8], Record)]) -> RedisResult<()> {
+pub(super) fn records(server: &mut Server, changes: &[Change<'_>]) -> RedisResult<()> {
     let (mut small, mut large) = (pipe(), Vec::new());
-    for (key, record) in records {
+    for Change { key, new: record, .. } in changes {
         if let Content::String(value) = &record.content {
             small.cmd("SET").arg((key, value, ttl_ms(record).map(|ms| ("PX", ms))));
         } else if let Ok([page]) = <[_; 1]>::try_from(pages(server, key, &record.content)) {
@@ -59,12 +58,12 @@ fn ttl_ms(record: &Record) -> Option<u64> {
     record.remaining().map(|remaining| remaining.as_millis().max(1) as u64)
 }
 
-fn expiry(key: &[u8], record: &Record) -> Cmd {
+pub(super) fn expiry(key: &[u8], record: &Record) -> Cmd {
     ttl_ms(record).map_or_else(|| Cmd::persist(key), |ms| cmd("PEXPIRE").arg((key, ms)).take())
 }
 
-/// Returns the commands that build a collection, in groups that each fit in a transaction.
-fn pages(server: &Server, key: &[u8], content: &Content) -> Vec<Vec<Cmd>> {
+/// Returns the commands that build a value, in groups that each fit in a transaction.
+pub(super) fn pages(server: &Server, key: &[u8], content: &Content) -> Vec<Vec<Cmd>> {
     match content {
         Content::List(items) => additions("RPUSH", key, items.iter().map(|it| (it.len(), it))),
         Content::Set(members) => additions("SADD", key, members.iter().map(|it| (it.len(), it))),
@@ -76,10 +75,11 @@ fn pages(server: &Server, key: &[u8], content: &Content) -> Vec<Vec<Cmd>> {
         }
         Content::Stream(stream) => {
             let len = |arg: Arg<&[u8]>| if let Arg::Simple(bytes) = arg { bytes.len() } else { 0 };
-            let commands = stream.commands(key, server.has_stream_counters()).into_iter();
+            let commands = stream.commands(key, server.info.has_stream_counters()).into_iter();
             split(commands.map(|command| (command.args_iter().map(len).sum(), command)))
         }
-        Content::String(_) | Content::Unsupported(_) => Vec::new(),
+        Content::String(value) => vec![vec![Cmd::set(key, value)]],
+        Content::Unsupported(_) => Vec::new(),
     }
 }
 

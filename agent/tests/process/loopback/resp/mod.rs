@@ -1,5 +1,6 @@
 //! Agents that serve Redis clients.
 
+mod copying;
 mod data;
 mod failover;
 mod limits;
