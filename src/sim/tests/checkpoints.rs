@@ -87,6 +87,39 @@ fn checkpoint_waits_for_the_end_of_a_local_batch() {
 }
 
 #[test]
+fn checkpoint_waits_for_a_group_that_has_ended_in_only_one_namespace() {
+    let (mut sim, [a, b], carts) = replicated_mesh(["a", "b"]);
+    let orders = [a, b].map(|peer| sim.replicated(peer, "orders", LIMIT));
+    let mut extension = sim.extension(a, "writer", Waker::noop().clone());
+    let [first, second] = [&carts[0], &orders[0]].map(|replica| extension.follow(replica));
+    sim.run_for(5 * SECOND);
+    // With their markers, these are one record more than the writer publishes in an iteration.
+    let mut batch = WriteBatch::default();
+    for key in 0..4_093_u16 {
+        let namespace = if key == 0 { second } else { first };
+        batch.set(namespace, &key.to_le_bytes(), &[1], SetOptions::default()).unwrap();
+    }
+    batch.end_group();
+    extension.write(batch);
+    sim.wake(a);
+    while carts[0].len() < 4_092 {
+        sim.step();
+    }
+    sim.pause(a, true);
+    let mesh = sim.processes[b.0].mesh.clone();
+    sim.run_for(SECOND / 10);
+    assert_eq!([carts[1].len(), orders[1].len()], [4_092, 0]);
+    let mut request = Box::pin(mesh.checkpoint(&["carts", "orders"]));
+    assert!(request.as_mut().now_or_never().is_none());
+    sim.wake(b);
+    sim.run_for(SECOND / 10);
+    sim.pause(a, false);
+    let (checkpoint, file) =
+        (finish(&mut sim, b, request).remove(1), NamedTempFile::new().unwrap());
+    assert_eq!(checkpoint.unwrap().write_to(file.path()).unwrap(), 1);
+}
+
+#[test]
 fn checkpoint_waits_for_the_end_of_a_repair() {
     for bug in [None, Some(Bug::CutsInRepair)] {
         let (mut sim, log_age) = (Sim::new(1), Some(2 * SECOND));

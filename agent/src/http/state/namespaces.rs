@@ -160,11 +160,10 @@ impl Namespaces {
         let replica = loop {
             let failure = match self.try_open(spec.clone(), limit).await {
                 Ok(replica) => break replica,
+                Err(_) if !self.mesh.is_running() => return,
                 Err(failure) => failure,
             };
-            if namespace.failure.send_replace(Some(failure.clone())).as_ref() != Some(&failure)
-                && self.mesh.is_running()
-            {
+            if namespace.failure.send_replace(Some(failure.clone())).as_ref() != Some(&failure) {
                 error!(namespace = name, "{failure}");
             }
             self.synchronised.notify_waiters();
