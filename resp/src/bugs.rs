@@ -55,7 +55,7 @@ pub(crate) enum Bug {
     SharesCollections,
     /// Counts a header without elements as a key.
     CountsEmptyCollections,
-    /// Rewrites the packed elements of a collection although another leader may exist.
+    /// Packs, copies or overwrites stored elements although another leader may exist.
     PacksWhileApart,
     /// Sends no clock, by which the others recognise an agent of release `fc357ba`.
     PosesAsReleased,

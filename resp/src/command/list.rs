@@ -248,9 +248,12 @@ fn lset(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn ltrim(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (start, end) = (args::integer(args[2])?, args::integer(args[3])?);
     if let Some(list) = cx.keys.get_mut::<List>(args[1])? {
-        list.trim(args::range(start, end, list.len()));
+        let kept = args::range(start, end, list.len());
+        let count = list.len() - kept.len();
         cx.keys.mark_modified(args[1]);
         cx.keys.notify(Events::LIST, "ltrim", args[1]);
+        let survivors = |list: &List| list.slice(kept.clone());
+        cx.keys.trim(args[1], count, |list: &mut List| list.trim(kept.clone()), survivors);
     }
     cx.reply.ok();
     Ok(())
@@ -303,10 +306,10 @@ fn lpos(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (from, rank) = direction(rank);
     let mut found = Vec::new();
     if let Some(list) = cx.keys.get::<List>(args[1])? {
-        let mut items = list.iter().enumerate();
+        let (mut indexes, mut items) = (0..list.len(), list.iter());
         let items = std::iter::from_fn(|| match from {
-            Left => items.next(),
-            Right => items.next_back(),
+            Left => indexes.next().zip(items.next()),
+            Right => indexes.next_back().zip(items.next_back()),
         });
         let equal = items.take(or_all(compared_max)).filter(|(_, item)| *item == args[2]);
         found.extend(equal.skip(rank - 1).take(count.map_or(1, or_all)).map(|(index, _)| index));

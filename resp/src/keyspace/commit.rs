@@ -6,7 +6,9 @@
 use std::mem;
 
 use super::collection::packed;
-use super::layout::{Element, Metadata, header_value};
+use super::database::Database;
+use super::folded::Folded;
+use super::layout::{Element, Kind, Metadata, header_value};
 use super::record::Record;
 use super::table::{SHARDS, leads_to};
 use super::undo::Step;
@@ -43,6 +45,14 @@ impl Keyspace {
         self.spares_watches = false;
     }
 
+    /// Frees the bodies of the packed collections that have changed. Call it between commands.
+    pub(crate) fn fold_edited(&mut self) {
+        // A rollback needs the bodies as they are, and a script often uses a key again.
+        if !self.has_savepoint() {
+            self.databases.iter_mut().for_each(|database| database.fold_edited(self.now));
+        }
+    }
+
     /// Returns whether there are keys that cannot be converted for release `fc357ba`.
     pub(crate) fn has_streams_or_large(&self) -> bool {
         self.databases.iter().any(|it| it.streams > 0) || self.parts.iter().any(|it| !it.is_empty())
@@ -58,8 +68,11 @@ impl Keyspace {
         self.agreed_limit.is_none_or(|(max_bytes, _)| self.used_bytes() < max_bytes - max_bytes / 8)
     }
 
-    /// Tries to pack a collection that has entries. Returns `false` if no candidate is left.
+    /// Tries to fold or pack a collection that has entries. Returns `false` if none is left.
     pub(super) fn pack_next(&mut self) -> bool {
+        if !self.has_savepoint() && self.databases.iter_mut().any(Database::fold_warm) {
+            return true;
+        }
         let is_allowed = |&(has_base, _): &(bool, u64)| {
             self.packing == Packing::Always || self.packing == Packing::Majority && has_base
         };
@@ -67,9 +80,20 @@ impl Keyspace {
         let db = db.filter(|_| !self.has_savepoint() && !self.doubts_restored());
         let Some(db) = db else { return false };
         let database = &mut self.databases[db];
-        if let Some((has_base, id)) = database.loose.pop_last()
-            && let Some(body) = database.bodies.get(&id)
-            && has_base != body.contents.base().is_empty()
+        let Some((had_base, id)) = database.loose.pop_last() else { return false };
+        if database.bodies.get(&id).is_none_or(|it| had_base != it.contents.base().is_empty()) {
+            self.try_pack(db, id);
+        }
+        true
+    }
+
+    /// Packs a collection that has entries, if it is small enough and has one live key.
+    pub(super) fn try_pack(&mut self, db: usize, id: u64) {
+        let database = &mut self.databases[db];
+        if let Some(kind) = database.folded.get(&id).map(Folded::kind) {
+            database.body(kind, id);
+        }
+        if let Some(body) = database.bodies.get(&id)
             && let [key] = &body.owners[..]
             && leads_to(id, key)
             && database.live(key, self.now).is_some()
@@ -80,7 +104,7 @@ impl Keyspace {
             let key = key.clone();
             self.pack(&OpenCollection { db, id, key, is_new: false, had_entries: true }, &base);
         }
-        true
+        self.fold_edited();
     }
 
     /// Unpacks the next few collections, if none may be packed.
@@ -122,7 +146,11 @@ impl Keyspace {
         // Without the margin, a collection at the limit would be packed and unpacked in turn.
         let divisor = if had_entries && !has_base { 2 } else { 1 };
         let collection = &body.contents.collection;
-        let limits = (packed::len_max(collection.kind()) / divisor, packed::BYTES_MAX / divisor);
+        let len_max = match collection.kind() {
+            Kind::List if may_rewrite => self.busy_lists.note_edit(db, id, body.contents.len()),
+            kind => packed::len_max(kind),
+        };
+        let limits = (len_max / divisor, packed::BYTES_MAX / divisor);
         let base = (may_rewrite && (has_base || !is_empty)).then(|| collection.pack(limits));
         if has_edits && self.spares_watches && !is_new {
             self.touched.streams.push((db, key.clone()));
@@ -173,13 +201,18 @@ impl Keyspace {
         self.now < self.loaded_at + millis(self.retention.inherited)
     }
 
-    fn may_rewrite(&self, open: &OpenCollection) -> bool {
-        let is_doubtful = self.doubts_restored() && self.is_restored(open.db, open.id);
-        let is_allowed = match self.packing {
+    /// Returns whether this leader knows of no other that may change an existing collection.
+    pub(super) fn is_sole_writer(&self, db: usize, id: u64) -> bool {
+        match self.packing {
             Packing::Never => false,
-            Packing::New | Packing::Majority => open.is_new || Bug::PacksWhileApart.is(self.bug),
-            Packing::Always => !is_doubtful,
-        };
+            Packing::New | Packing::Majority => Bug::PacksWhileApart.is(self.bug),
+            Packing::Always => !(self.doubts_restored() && self.is_restored(db, id)),
+        }
+    }
+
+    fn may_rewrite(&self, open: &OpenCollection) -> bool {
+        let is_allowed =
+            open.is_new && self.packing != Packing::Never || self.is_sole_writer(open.db, open.id);
         is_allowed && leads_to(open.id, &open.key)
     }
 

@@ -29,12 +29,17 @@ pub(super) struct Overlay {
 const _: () = assert!(packed::LEN_MAX <= u128::BITS as usize);
 
 impl Overlay {
-    fn visible(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let all = packed::elements(&self.base).enumerate();
-        all.filter(|(index, _)| self.visible >> index & 1 == 1).map(|(_, element)| element)
+    /// Iterates over the elements of the base that have no entry, each after its index.
+    pub(super) fn visible(&self) -> impl Iterator<Item = (usize, (&[u8], &[u8]))> {
+        let end = (u128::BITS - self.visible.leading_zeros()) as usize;
+        packed::elements(&self.base).take(end).enumerate().filter(|it| self.is_visible(it.0))
     }
 
-    fn find(&self, name: &[u8]) -> Option<(usize, &[u8])> {
+    pub(super) const fn is_visible(&self, index: usize) -> bool {
+        self.visible >> index & 1 == 1
+    }
+
+    pub(super) fn find(&self, name: &[u8]) -> Option<(usize, &[u8])> {
         let mut all = packed::elements(&self.base).enumerate();
         all.find(|(_, element)| element.0 == name).map(|(index, (_, value))| (index, value))
     }
@@ -72,20 +77,36 @@ impl Contents {
 
     /// Returns whether there is anything besides the base, stored or about to be.
     pub(super) fn has_entries(&self) -> bool {
-        let visible = self.overlay.as_ref().map_or(0, |it| it.visible.count_ones() as usize);
-        self.has_edits() || self.len() > visible || self.removals().next().is_some()
+        self.has_edits() || self.entry_count() > 0
+    }
+
+    /// Returns the number of entries, which is exact once the edits have been drained.
+    pub(super) fn entry_count(&self) -> usize {
+        let Some(overlay) = &self.overlay else { return self.len() };
+        self.len().saturating_sub(overlay.visible.count_ones() as usize) + overlay.removed.len()
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        let removals = self.removals().map(|name| memory::element_bytes(name.len(), 0));
-        memory::body_bytes(self.collection.kind(), self.len())
-            + self.collection.elements().log().stored_bytes()
-            + removals.sum::<usize>()
+        let (mut slots, mut bytes) = (self.len(), self.collection.elements().log().stored_bytes());
+        if let Some(overlay) = &self.overlay {
+            // The log counts an entry for every element. Those of the base are only in the
+            // overlay's copy and in the collection, which has no tables while it is small.
+            let packed = self.packed_elements();
+            let packed = packed.map(|(name, value)| memory::element_bytes(name.len(), value.len()));
+            let removals = self.removals().map(|name| memory::element_bytes(name.len(), 0));
+            bytes = bytes.saturating_sub(packed.sum())
+                + 2 * memory::buffer_bytes(overlay.base.len())
+                + removals.sum::<usize>();
+            if slots <= packed::LEN_MAX {
+                slots = slots.min(self.entry_count());
+            }
+        }
+        memory::body_bytes(self.collection.kind(), slots) + bytes
     }
 
     /// Iterates over the elements that only the base has.
     pub(super) fn packed_elements(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.overlay.iter().flat_map(|overlay| overlay.visible())
+        self.overlay.iter().flat_map(|overlay| overlay.visible()).map(|(_, element)| element)
     }
 
     pub(super) fn removals(&self) -> impl Iterator<Item = &[u8]> {
@@ -138,7 +159,7 @@ impl Contents {
         }
         let (overlay, elements) =
             (self.overlay.get_or_insert_default(), self.collection.elements_mut());
-        overlay.visible().for_each(|(name, _)| elements.apply(name, None));
+        overlay.visible().for_each(|(_, (name, _))| elements.apply(name, None));
         (overlay.base, overlay.visible) = (base.into(), 0);
         if elements.len() == 0 && overlay.removed.is_empty() {
             elements.load(base);

@@ -2,19 +2,26 @@
 //!
 //! A header and its elements are separate entries, which can arrive in any order. Elements are
 //! therefore kept by collection ID, whether or not a header refers to them yet. A collection that is
-//! wholly packed in its header has such a body only while a command changes it.
+//! packed in its header, apart from a few [folded](Folded) entries, has such a body only while it
+//! changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use indexmap::IndexMap;
 use rapidhash::fast::RandomState;
 use smallvec::SmallVec;
 
-use super::collection::{AnyCollection, packed};
+use super::collection::{AnyCollection, Collection, LargeString, packed};
 use super::contents::Contents;
+use super::folded::Folded;
 use super::layout::Kind;
 use super::record::{NEVER, Record};
 use super::table::{Table, leads_to};
+
+/// This many unfolded bodies stay so for up to this long, so that a busy key is not rebuilt for
+/// every command. They take about a megabyte at most.
+const WARM_BODIES_MAX: usize = 64;
+const WARM_MS: u64 = 100;
 
 #[derive(Debug)]
 pub(super) struct Database {
@@ -22,6 +29,13 @@ pub(super) struct Database {
     /// that keep a record's content.
     pub(super) table: Table,
     pub(super) bodies: IndexMap<u64, Body, RandomState>,
+    /// The entries of collections without a body, by ID. Each ID leads to its only header.
+    pub(super) folded: BTreeMap<u64, Folded>,
+    /// The IDs of the bodies that [`fold_edited`](Self::fold_edited) has yet to visit.
+    foldable: BTreeSet<u64>,
+    /// The IDs of recently unfolded bodies, which it spares until `warm_until`.
+    warm: BTreeSet<u64>,
+    warm_until: u64,
     /// The [`orphaned_at`](Body::orphaned_at) and the ID of each body that has one.
     pub(super) orphans: BTreeSet<(u64, u64)>,
     /// The IDs of large collections whose keys are gone, and whose elements are being deleted.
@@ -65,6 +79,25 @@ pub(super) struct Body {
 }
 
 impl Body {
+    fn new(kind: Kind, header: Option<&Record>, folded: Option<Folded>) -> Option<Self> {
+        let base = header.map_or(&[][..], Record::base);
+        let contents = if let Some(folded) = &folded {
+            folded.unfold(base)
+        } else {
+            let mut contents = Contents::new(AnyCollection::new(kind)?);
+            contents.set_base(base);
+            contents
+        };
+        Some(Self {
+            contents,
+            owners: header.iter().map(|header| header.key().into()).collect(),
+            orphaned_at: None,
+            is_inherited: header.is_some_and(Record::is_inherited),
+            counted_bytes: folded.map_or(0, |folded| folded.memory_bytes()),
+            counted_hollow: KeyCounts::default(),
+        })
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.contents.len() == 0
     }
@@ -81,6 +114,10 @@ impl Database {
         Self {
             table,
             bodies: IndexMap::default(),
+            folded: BTreeMap::new(),
+            foldable: BTreeSet::new(),
+            warm: BTreeSet::new(),
+            warm_until: 0,
             orphans: BTreeSet::new(),
             doomed: BTreeSet::new(),
             loose: BTreeSet::new(),
@@ -132,7 +169,7 @@ impl Database {
             record.mark_inherited();
         }
         let is_whole = !record.base().is_empty() && leads_to(id, record.key());
-        if (!is_whole || self.bodies.contains_key(&id))
+        if (!is_whole || self.bodies.contains_key(&id) || self.folded.contains_key(&id))
             && let Some(body) = self.body(kind, id)
         {
             body.owners.push(record.key().into());
@@ -156,6 +193,9 @@ impl Database {
         let Some((kind, id)) = record.collection() else { return };
         self.streams -= usize::from(kind == Kind::Stream);
         self.packed -= usize::from(!record.base().is_empty());
+        if let Some(folded) = self.folded.remove(&id) {
+            self.bodies.extend(Body::new(kind, Some(record), Some(folded)).map(|body| (id, body)));
+        }
         if let Some(Body { owners, .. }) = self.bodies.get_mut(&id)
             && let Some(index) = owners.iter().position(|owner| **owner == *record.key())
         {
@@ -179,21 +219,58 @@ impl Database {
     /// changing its elements.
     pub(super) fn body(&mut self, kind: Kind, id: u64) -> Option<&mut Body> {
         if !self.bodies.contains_key(&id) {
-            let mut contents = Contents::new(AnyCollection::new(kind)?);
-            let header = self.table.header_of((kind, id));
-            contents.set_base(header.map_or(&[], Record::base));
-            let (counted_bytes, counted_hollow) = (0, KeyCounts::default());
-            let body = Body {
-                contents,
-                owners: header.iter().map(|header| header.key().into()).collect(),
-                orphaned_at: None,
-                is_inherited: header.is_some_and(Record::is_inherited),
-                counted_bytes,
-                counted_hollow,
-            };
-            self.bodies.insert(id, body);
+            let folded = self.folded.remove(&id);
+            if folded.is_some() {
+                self.foldable.insert(id);
+                self.warm.extend((self.warm.len() < WARM_BODIES_MAX).then_some(id));
+            }
+            let kind = folded.as_ref().map_or(kind, Folded::kind);
+            self.bodies.insert(id, Body::new(kind, self.table.header_of((kind, id)), folded)?);
         }
         self.bodies.get_mut(&id)
+    }
+
+    /// Call [`settle`](Self::settle) after changing the string.
+    pub(super) fn large_string(&mut self, id: u64) -> Option<&mut LargeString> {
+        LargeString::downcast_mut(&mut self.bodies.get_mut(&id)?.contents.collection)
+    }
+
+    /// Replaces the bodies that have changed with their folded entries, where possible.
+    #[inline]
+    pub(super) fn fold_edited(&mut self, now: u64) {
+        if !self.warm.is_empty() && now >= self.warm_until {
+            self.warm_until = now + WARM_MS;
+            self.fold_warm();
+        }
+        while !self.foldable.is_empty()
+            && let Some(id) = self.foldable.pop_first()
+        {
+            if !self.warm.contains(&id) {
+                self.fold(id);
+            }
+        }
+    }
+
+    /// Folds the bodies that were spared. Returns `false` if there were none.
+    pub(super) fn fold_warm(&mut self) -> bool {
+        let warm = std::mem::take(&mut self.warm);
+        warm.iter().for_each(|&id| self.fold(id));
+        !warm.is_empty()
+    }
+
+    fn fold(&mut self, id: u64) {
+        if let Some(body) = self.bodies.get(&id).filter(|body| body.owners.len() == 1)
+            && let Some(header) = self.table.header_of((body.contents.collection.kind(), id))
+            && leads_to(id, header.key())
+            && let Some(folded) = Folded::new(&body.contents)
+        {
+            if body.is_inherited {
+                header.mark_inherited();
+            }
+            self.remove_body(id);
+            self.stored_bytes += folded.memory_bytes();
+            self.folded.insert(id, folded);
+        }
     }
 
     /// Sets the contents of a collection that has no entries.
@@ -223,6 +300,9 @@ impl Database {
         body.counted_bytes = bytes;
         if body.contents.len() <= packed::len_max(body.contents.collection.kind()) {
             self.loose.insert((!body.contents.base().is_empty(), id));
+        }
+        if Folded::suits(&body.contents) && !self.warm.contains(&id) {
+            self.foldable.insert(id);
         }
         let (is_empty, mut hollow) = (body.is_empty(), KeyCounts::default());
         if is_empty {
@@ -270,12 +350,16 @@ impl Database {
 
     /// Removes a body. Its header, if any, must hold the collection or be replaced next.
     pub(super) fn take_body(&mut self, id: u64) -> Option<Contents> {
+        self.loose.remove(&(false, id));
+        self.loose.remove(&(true, id));
+        self.remove_body(id)
+    }
+
+    fn remove_body(&mut self, id: u64) -> Option<Contents> {
         let body = self.bodies.swap_remove(&id)?;
         if self.bodies.len() + 16 < self.bodies.capacity() / 4 {
             self.bodies.shrink_to_fit();
         }
-        self.loose.remove(&(false, id));
-        self.loose.remove(&(true, id));
         self.stored_bytes -= body.counted_bytes;
         self.hollow.keys -= body.counted_hollow.keys;
         self.hollow.expiring -= body.counted_hollow.expiring;

@@ -28,7 +28,7 @@ pub(super) struct Journal {
     pub(super) last_element: Option<LastElement>,
 }
 
-/// The latest write of an element. If the same element follows at once, only that write is sent.
+/// The latest write that another can [supersede](Journal::supersede).
 pub(super) struct LastElement {
     db: usize,
     key: SmallVec<[u8; 64]>,
@@ -89,20 +89,35 @@ impl Journal {
                 self.set_large(db, (kind, id), &key, (long_name, value));
             }
             Element::Value(value) => {
-                if let Some(last) = &self.last_element
-                    && (last.end, last.db, &last.key) == (self.batch.bytes(), db, &key)
-                {
-                    self.batch.truncate(last.start);
-                }
-                let start = self.batch.mark();
-                self.set_element(db, (&key, value), metadata, false);
-                self.last_element = Some(LastElement { db, key, start, end: self.batch.bytes() });
+                self.supersede(db, &key, |it| it.set_element(db, (&key, value), metadata, false));
             }
             Element::Removal => {
                 self.set_element(db, (&key, &[]), Metadata { is_packed: true, ..metadata }, false)
             }
             Element::Absent => self.batch.delete(db, &key).expect(CHECKED),
         }
+    }
+
+    /// Calls `write` to set an entry. If the last write was such a call for the same entry, only
+    /// this one is sent.
+    pub(super) fn supersede(&mut self, db: usize, key: &[u8], write: impl FnOnce(&mut Self)) {
+        if let Some(last) = &self.last_element
+            && (last.end, last.db, &last.key[..]) == (self.batch.bytes(), db, key)
+        {
+            self.batch.truncate(last.start);
+        }
+        let (start, key) = (self.batch.mark(), SmallVec::from_slice(key));
+        write(self);
+        self.last_element = Some(LastElement { db, key, start, end: self.batch.bytes() });
+    }
+
+    /// Overwrites one part of the large string with this ID.
+    pub(super) fn replace_part(&mut self, db: usize, id: u64, index: u32, part: &[u8]) {
+        let key = part_key(!id, index);
+        self.supersede(db, &key, |journal| {
+            journal.set_hidden(db, (&key, part), &PART_TAG);
+            journal.batch.derive_from(&key);
+        });
     }
 
     /// Writes the parts of an element, and then its stub.
@@ -113,7 +128,7 @@ impl Journal {
         key: &[u8],
         (name, value): (&[u8], &[u8]),
     ) {
-        // A large string is written once, and its successor must be able to name its parts.
+        // Edits of a large string, and its successor, must be able to name its parts.
         let serial =
             if collection.0 == Kind::LargeString { !collection.1 } else { self.next_serial() };
         let (source, mut count) = (self.source.take(), 0);

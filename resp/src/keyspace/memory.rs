@@ -22,8 +22,17 @@ pub(super) const fn key_bytes(len: usize) -> usize {
 
 /// Returns the cost of an element's entry, and of the index's copy of its name and value.
 pub(super) const fn element_bytes(name: usize, value: usize) -> usize {
-    let entry = allocated(ENTRY_PREFIX_BYTES + ELEMENT_FRAMING_BYTES + name + value);
-    entry + REPLICA_SLOT_BYTES + allocated(name) + allocated(value)
+    entry_bytes(name + value) + allocated(name) + allocated(value)
+}
+
+/// Returns the cost of an element's entry alone, with `len` bytes of name and value.
+pub(super) const fn entry_bytes(len: usize) -> usize {
+    allocated(ENTRY_PREFIX_BYTES + ELEMENT_FRAMING_BYTES + len) + REPLICA_SLOT_BYTES
+}
+
+/// Returns the cost of a buffer of packed elements in the index.
+pub(super) const fn buffer_bytes(len: usize) -> usize {
+    allocated(len) + INDEX_SLOT_BYTES
 }
 
 /// Returns the cost of the tables that lead to a collection's elements.

@@ -5,13 +5,18 @@
 //! (`replay`). `layout` defines the entries, and `undo` rolls changes back. This file holds the
 //! state and the reads.
 
+mod busy_lists;
 mod collection;
 mod commit;
+mod conflicts;
 mod contents;
+#[cfg(test)]
+mod cost_tests;
 mod database;
 mod displaced;
 mod expiries;
 mod fallback;
+mod folded;
 mod hollow;
 #[cfg(feature = "strong")]
 mod image;
@@ -24,9 +29,11 @@ mod reads;
 mod reclaim;
 mod record;
 mod replay;
+mod string_edits;
 mod table;
 #[cfg(test)]
 mod tests;
+mod trim;
 mod undo;
 #[cfg(test)]
 mod undo_tests;
@@ -40,10 +47,13 @@ use elsa::FrozenBTreeMap;
 use smallvec::SmallVec;
 use weft::extension::WriteBatch;
 
+use self::busy_lists::BusyLists;
 pub(crate) use self::collection::*;
 pub(crate) use self::commit::Packing;
+use self::conflicts::Conflicts;
 use self::database::Database;
 use self::expiries::Expiries;
+use self::folded::Folded;
 #[cfg(feature = "strong")]
 pub(crate) use self::image::{image_deadline, with_image_deadline};
 use self::journal::Journal;
@@ -54,6 +64,7 @@ use self::parts::Parts;
 pub(crate) use self::reads::Read;
 pub(crate) use self::reclaim::Retention;
 use self::record::{NEVER, Record};
+pub(crate) use self::string_edits::Overwrite;
 use self::table::SHARDS;
 pub(crate) use self::table::WARMED_MAX;
 use self::undo::UndoLog;
@@ -140,6 +151,8 @@ pub(crate) struct Keyspace {
     /// Copies of the packed collections that the current command has read, by database and ID.
     unpacked: FrozenBTreeMap<(usize, u64), Box<AnyCollection>>,
     pub(crate) packing: Packing,
+    busy_lists: BusyLists,
+    conflicts: Conflicts,
     /// The shard whose collections are unpacked next, if none may be packed.
     next_unpacked: usize,
     /// When the index was built.
@@ -199,6 +212,8 @@ impl Keyspace {
             open: Vec::new(),
             unpacked: FrozenBTreeMap::new(),
             packing: Packing::default(),
+            busy_lists: BusyLists::default(),
+            conflicts: Conflicts::default(),
             next_unpacked: 0,
             loaded_at: 0,
             sweeps: 0,
@@ -307,8 +322,10 @@ impl Keyspace {
     /// Returns a key's share of [`used_bytes`](Self::used_bytes).
     pub(crate) fn memory_usage(&self, key: &[u8]) -> Option<usize> {
         let record = self.live(key)?;
-        let body = record.collection().and_then(|(_, id)| self.database().bodies.get(&id));
-        Some(record.stored_bytes() + body.map_or(0, |body| body.counted_bytes))
+        let Some((_, id)) = record.collection() else { return Some(record.stored_bytes()) };
+        let Database { bodies, folded, .. } = self.database();
+        let in_body = bodies.get(&id).map_or(0, |body| body.counted_bytes);
+        Some(record.stored_bytes() + in_body + folded.get(&id).map_or(0, Folded::memory_bytes))
     }
 
     /// Returns a stream of any database, which does not count as a use of it.
@@ -461,8 +478,13 @@ impl Keyspace {
         let (kind, id) = header.collection()?;
         let in_body = self.database().bodies.get(&id).map(|body| &body.contents.collection);
         in_body.or_else(|| self.unpacked.get(&(self.selected, id))).or_else(|| {
-            let mut collection = AnyCollection::new(kind)?;
-            collection.elements_mut().load(header.base());
+            let collection = if let Some(folded) = self.database().folded.get(&id) {
+                folded.unfold(header.base()).collection
+            } else {
+                let mut collection = AnyCollection::new(kind)?;
+                collection.elements_mut().load(header.base());
+                collection
+            };
             Some(self.unpacked.insert((self.selected, id), Box::new(collection)))
         })
     }

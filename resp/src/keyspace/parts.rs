@@ -7,7 +7,8 @@
 //!
 //! Each write takes a new serial number, so the parts of concurrent writes never mix, and the stub
 //! alone decides which wins. The element changes once its stub and all its parts are there. The leader
-//! deletes parts once it has seen their stub go.
+//! deletes parts once it has seen their stub go. Only [edits of a string](super::string_edits)
+//! overwrite parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -155,6 +156,15 @@ impl Parts {
         self.stale.extend(edit.take_if(|_| !sets).map(|it| (entry.key().into(), (it, now))));
         self.settle(stub.serial, now);
         edit
+    }
+
+    /// If `entry` replaces a part of a complete large string, returns the stub and its index.
+    pub(super) fn replaced_by(&self, entry: &Entry) -> Option<(Stub, u32)> {
+        let (serial, rest) = split_element_key(entry.key())?;
+        let whole = self.by_serial.get(&serial).filter(|whole| whole.is_complete())?;
+        let (stub, index) = (whole.stub.as_ref()?.0, u32::from_be_bytes(rest.try_into().ok()?));
+        let is_part = role(entry) == Some(PART) && whole.parts.contains_key(&index);
+        (is_part && stub.collection.0 == Kind::LargeString).then_some((stub, index))
     }
 
     /// Returns the parts of one element that no longer exists, for the caller to delete.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use weft::extension::{Change, ChangeKind, Entry};
 
-use super::collection::packed;
+use super::collection::{Collection, Stream, packed};
 use super::contents::Contents;
 use super::layout::{Element, Kind, Metadata, split_element_key};
 use super::parts;
@@ -30,6 +30,7 @@ impl Keyspace {
         let mut changes = changes.into_iter();
         for (index, is_effective) in is_effective.into_iter().enumerate() {
             if index % WARMED_MAX == 0 {
+                self.fold_edited();
                 self.warm_for(changes.as_slice());
                 if !is_observed {
                     self.touched.drain(|_, _| {});
@@ -38,7 +39,10 @@ impl Keyspace {
             let Some(change) = changes.next() else { break };
             let db = change.namespace;
             match &change.kind {
-                ChangeKind::Set(entry, _) => self.observe(db, (entry, true), is_effective),
+                ChangeKind::Set(entry, _) => {
+                    let is_pending = is_effective && !self.replay_part(db, entry);
+                    self.observe(db, (entry, true), is_pending);
+                }
                 ChangeKind::Removed(entry) => self.observe(db, (entry, false), is_effective),
                 ChangeKind::Cleared => (self.parts[db], self.postponed[db]) = Default::default(),
                 ChangeKind::Published { .. } => {}
@@ -56,6 +60,7 @@ impl Keyspace {
             }
         }
         (0..DATABASES).for_each(|db| self.settle_fallbacks(db));
+        self.fold_edited();
     }
 
     /// Replaces a database with the entries that `scan` passes to its argument.
@@ -69,6 +74,7 @@ impl Keyspace {
         scan(&mut |entry, deadline| {
             self.observe(db, (&entry, true), true);
             self.load(db, entry, deadline);
+            self.databases[db].fold_edited(self.now);
             self.touched.drain(|_, _| {});
         });
         self.databases[db].bodies.values_mut().for_each(|body| body.is_inherited = true);
@@ -140,9 +146,15 @@ impl Keyspace {
         edit: impl FnOnce(&mut Contents),
     ) {
         let Some(body) = self.databases[db].body(kind, id) else { return };
+        let take_displaced =
+            |it: &mut Contents| Stream::downcast_mut(&mut it.collection)?.take_displaced();
+        // Copies and rollbacks apply blocks too, but lose nothing.
+        take_displaced(&mut body.contents);
         edit(&mut body.contents);
+        let displaced = take_displaced(&mut body.contents);
         body.owners.iter().for_each(|owner| self.touched.key(db, owner));
         self.databases[db].settle(id);
+        displaced.into_iter().for_each(|lost| self.report_conflict(db, id, lost));
     }
 }
 

@@ -36,6 +36,13 @@ pub(super) enum Step {
     Edited(Kind, u64, Vec<Reversal>),
     /// The overlay before the previous step.
     Overlaid(Kind, u64, Option<Box<Overlay>>),
+    /// The bytes that a large string had at an offset, and its length.
+    Overwritten {
+        id: u64,
+        offset: usize,
+        bytes: Box<[u8]>,
+        len: usize,
+    },
     Flushed(Box<Database>),
     SwappedWith(usize),
 }
@@ -128,6 +135,7 @@ impl Keyspace {
             }
         }
         self.undo.steps.shrink_to(RETAINED_STEPS_MAX);
+        self.fold_edited();
     }
 
     /// Closes the savepoint, and withdraws all writes, events and messages since.
@@ -169,6 +177,11 @@ impl Keyspace {
             Step::Overlaid(kind, id, overlay) => {
                 let Some(body) = database.body(kind, id) else { return };
                 body.contents.overlay = overlay;
+            }
+            Step::Overwritten { id, offset, bytes, len } => {
+                let Some(string) = database.large_string(id) else { return };
+                string.overwrite(offset, &bytes, len);
+                database.settle(id);
             }
             Step::Flushed(old) => *database = *old,
             Step::SwappedWith(other) => self.databases.swap(db, other),

@@ -31,7 +31,8 @@ fn run_random(session: &mut Session, rng: &mut fastrand::Rng, count: usize, rare
 }
 
 /// Describes the whole state, including the order of elements.
-fn describe(keys: &Keyspace) -> Vec<String> {
+fn describe(keys: &mut Keyspace) -> Vec<String> {
+    keys.databases.iter_mut().for_each(|database| _ = database.fold_warm());
     let mut lines = Vec::new();
     for (db, database) in keys.databases.iter().enumerate() {
         lines.push(format!("{db} {:?} {}", keys.counts(db), database.stored_bytes));
@@ -39,6 +40,7 @@ fn describe(keys: &Keyspace) -> Vec<String> {
             let content = (record.key(), record.value(), record.metadata(), record.deadline);
             lines.push(format!("{db} {content:?}"));
         }
+        lines.push(format!("{db} {:?}", database.folded));
         for (id, body) in &database.bodies {
             let mut owners = body.owners.to_vec();
             owners.sort();
@@ -70,7 +72,7 @@ fn rollback_restores_the_state_after_random_commands() {
         // These cross the limit for packing.
         (10..136).for_each(|number| drop(session.run(&format!("ZADD e 1 {number}"))));
         (10..136).for_each(|number| drop(session.run(&format!("HSET f {number} 1"))));
-        (10..40).for_each(|number| drop(session.run(&format!("RPUSH g {number}"))));
+        (10..136).for_each(|number| drop(session.run(&format!("RPUSH g {number}"))));
         let header = session.keys.databases[0].table.get(b"b").expect("a set");
         let shared = super::Record::owned(b"d", header.value(), header.metadata(), header.deadline);
         session.keys.databases[0].insert(shared, 0);
@@ -79,11 +81,11 @@ fn rollback_restores_the_state_after_random_commands() {
             session.events();
             run_random(&mut session, &mut rng, round, &[]);
             session.advance_ms(100);
-            let before = describe(&session.keys);
+            let before = describe(&mut session.keys);
             assert!(session.keys.open_savepoint());
             run_random(&mut session, &mut rng, 60, &RARE_TEMPLATES[..round % 4]);
             session.keys.roll_back();
-            assert_eq!(describe(&session.keys), before, "seed {seed}, round {round}");
+            assert_eq!(describe(&mut session.keys), before, "seed {seed}, round {round}");
         }
     }
 }

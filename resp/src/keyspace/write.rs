@@ -187,8 +187,12 @@ impl Keyspace {
         for db in [a, b] {
             self.touched.database(db);
             self.journal.batch.clear(db);
-            let Database { table, bodies, .. } = &self.databases[db];
+            let Database { table, bodies, folded, .. } = &self.databases[db];
             table.iter().for_each(|record| self.journal.write(db, record, false, self.now));
+            for (&id, folded) in folded {
+                let base = table.header_of((folded.kind(), id)).map_or(&[][..], Record::base);
+                self.journal.write_elements(db, id, &folded.unfold(base));
+            }
             for (&id, body) in bodies {
                 self.journal.write_elements(db, id, &body.contents);
             }
@@ -266,7 +270,7 @@ impl Keyspace {
         }
     }
 
-    fn large_string_id(&self, key: &[u8]) -> Option<u64> {
+    pub(super) fn large_string_id(&self, key: &[u8]) -> Option<u64> {
         self.live(key)?.collection().filter(|it| it.0 == Kind::LargeString).map(|(_, id)| id)
     }
 
@@ -286,7 +290,7 @@ impl Keyspace {
         self.undo.record_insertion(db, key, old);
     }
 
-    fn put_collection(
+    pub(super) fn put_collection(
         &mut self,
         db: usize,
         key: &[u8],

@@ -96,17 +96,21 @@ pub(super) fn bitfield(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error
     let Some(last_bit) = last_written_bit(&operations) else {
         return read_fields(cx, args[1], &operations);
     };
-    edit_bits(cx.keys, args[1], last_bit, |bytes, has_grown| {
+    edit_bits(cx.keys, args[1], last_bit, |draft, has_grown| {
         cx.reply.array(operations.len());
         let mut notifies = false;
         for (field, action) in operations {
-            let old = field.read(bytes);
-            let Some(value) = field.apply(bytes, action) else {
+            let (value, has_changed) = draft.edit(field.offset, |bytes, offset| {
+                let field = Field { offset, ..field };
+                let old = field.read(bytes);
+                (field.apply(bytes, action), field.read(bytes) != old)
+            });
+            let Some(value) = value else {
                 cx.reply.null();
                 continue;
             };
             cx.reply.integer(value);
-            notifies |= !matches!(action, Action::Get) && (has_grown || field.read(bytes) != old);
+            notifies |= !matches!(action, Action::Get) && (has_grown || has_changed);
         }
         notifies
     })

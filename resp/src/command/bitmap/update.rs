@@ -14,11 +14,13 @@ pub(super) fn setbit(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> 
         b"1" => true,
         _ => return Err(Error::fixed("ERR bit is not an integer or out of range")),
     };
-    edit_bits(cx.keys, args[1], offset, |bytes, has_grown| {
-        let old = get_bit(bytes, offset);
-        cx.reply.integer(old);
-        set_bit(bytes, offset, bit);
-        has_grown || old != bit
+    edit_bits(cx.keys, args[1], offset, |draft, has_grown| {
+        draft.edit(offset, |bytes, offset| {
+            let old = get_bit(bytes, offset);
+            cx.reply.integer(old);
+            set_bit(bytes, offset, bit);
+            has_grown || old != bit
+        })
     })
 }
 

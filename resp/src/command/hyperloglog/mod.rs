@@ -1,14 +1,17 @@
 //! HyperLogLog commands, which estimate the number of distinct elements.
 
+mod encoding;
 mod sketch;
 
-use self::sketch::Sketch;
+use std::borrow::Cow;
+
+use self::encoding::{EMPTY, Encoded, REGISTERS};
 use super::context::Context;
 use super::error::Error;
 use super::spec::Spec;
 use crate::acl::Categories;
 use crate::config::Events;
-use crate::keyspace::{Keyspace, Ttl};
+use crate::keyspace::Keyspace;
 
 const HYPERLOGLOG: Categories = Categories::HYPERLOGLOG;
 
@@ -19,13 +22,13 @@ pub(super) const COMMANDS: &[Spec] = &[
 ];
 
 fn pfadd(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let mut sketch = union(cx.keys, &args[1..2])?;
-    let mut has_changed = !cx.keys.contains(args[1]);
-    for element in &args[2..] {
-        has_changed |= sketch.add(element);
-    }
-    if has_changed {
-        store(cx.keys, args[1], &sketch);
+    let old = cx.keys.string(args[1])?;
+    let mut value = old.map_or_else(|| EMPTY.to_vec().into(), Cow::Borrowed);
+    Encoded::parse(&value)?;
+    args[2..].iter().try_for_each(|element| sketch::add(&mut value, element))?;
+    let has_changed = matches!(value, Cow::Owned(_));
+    if let Cow::Owned(value) = value {
+        store(cx.keys, args[1], &value);
     }
     cx.reply.integer(has_changed);
     Ok(())
@@ -33,7 +36,10 @@ fn pfadd(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// Redis caches the estimate in the value. Computing it each time keeps this a local read.
 fn pfcount(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    cx.reply.integer(union(cx.keys, &args[1..])?.estimate());
+    cx.reply.integer(match &args[1..] {
+        [key] => sketch::estimate(cx.keys.string(key)?.unwrap_or(EMPTY))?,
+        names => sketch::estimate(&union(cx.keys, names)?)?,
+    });
     Ok(())
 }
 
@@ -44,18 +50,18 @@ fn pfmerge(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-fn union(keys: &Keyspace, names: &[&[u8]]) -> Result<Sketch, Error> {
-    let mut sketch = Sketch::new();
+fn union(keys: &Keyspace, names: &[&[u8]]) -> Result<Vec<u8>, Error> {
+    let mut registers = [0; REGISTERS];
     for name in names {
         if let Some(value) = keys.string(name)? {
-            sketch.merge(value)?;
+            Encoded::parse(value)?.merge_into(&mut registers)?;
         }
     }
-    Ok(sketch)
+    Ok(encoding::encode(&registers))
 }
 
-fn store(keys: &mut Keyspace, key: &[u8], sketch: &Sketch) {
-    keys.set_string(key, &sketch.encode(), Ttl::Keep);
+fn store(keys: &mut Keyspace, key: &[u8], sketch: &[u8]) {
+    keys.revise_string(key, sketch);
     keys.notify(Events::STRING, "pfadd", key);
 }
 
@@ -74,7 +80,9 @@ mod tests {
             ("PFCOUNT a b", ":4"),
             ("PFMERGE b a", "+OK"),
             ("PFCOUNT b", ":4"),
-            ("APPEND b !", ":12305"),
+            ("APPEND b !", ":30"),
+            ("PFCOUNT b", "-INVALIDOBJ Corrupted HLL object detected"),
+            ("SETRANGE b 0 !", ":30"),
             ("PFCOUNT b", "-WRONGTYPE Key is not a valid HyperLogLog string value."),
         ]);
     }

@@ -1,6 +1,7 @@
 //! Commands that pop the members with the lowest or highest scores.
 
 use super::output::Layout;
+use super::range::remove_ranks;
 use crate::command::args::{at_least, is, timeout};
 use crate::command::{Context, Error};
 use crate::config::Events;
@@ -88,9 +89,10 @@ impl End {
 
     fn remove(self, cx: &mut Context<'_>, key: &[u8], count: usize) -> Result<(), Error> {
         if let Some(set) = cx.keys.get_mut::<SortedSet>(key)? {
-            set.remove_range(self.ranks(set, count));
+            let ranks = self.ranks(set, count);
             let event = if self == Self::Min { "zpopmin" } else { "zpopmax" };
             cx.keys.notify(Events::ZSET, event, key);
+            remove_ranks(cx.keys, key, &ranks);
         }
         Ok(())
     }

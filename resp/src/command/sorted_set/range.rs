@@ -7,7 +7,7 @@ use super::output::{Layout, store};
 use crate::command::args::{integer, is};
 use crate::command::{Context, Error};
 use crate::config::Events;
-use crate::keyspace::SortedSet;
+use crate::keyspace::{Keyspace, SortedSet};
 
 pub(super) fn zrange(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     read(cx, args, Form::General)
@@ -84,17 +84,19 @@ fn count(cx: &mut Context<'_>, args: &[&[u8]], by: By) -> Result<(), Error> {
 
 fn remove(cx: &mut Context<'_>, args: &[&[u8]], by: By, event: &str) -> Result<(), Error> {
     let interval = Interval::parse(by, args[2], args[3])?;
-    let mut removed = 0;
-    if let Some(set) = cx.keys.get_mut::<SortedSet>(args[1])? {
-        let ranks = interval.ranks(set);
-        removed = ranks.len();
-        set.remove_range(ranks);
-    }
-    if removed > 0 {
+    let ranks = cx.keys.get_mut::<SortedSet>(args[1])?.map_or(0..0, |set| interval.ranks(set));
+    if !ranks.is_empty() {
         cx.keys.notify(Events::ZSET, event, args[1]);
+        remove_ranks(cx.keys, args[1], &ranks);
     }
-    cx.reply.integer(removed);
+    cx.reply.integer(ranks.len());
     Ok(())
+}
+
+/// Removes members from a set that the command has borrowed, after it has published its event.
+pub(super) fn remove_ranks(keys: &mut Keyspace, key: &[u8], ranks: &Range<usize>) {
+    let remove = |set: &mut SortedSet| set.remove_range(ranks.clone());
+    keys.trim(key, ranks.len(), remove, |set| set.without(ranks.clone()));
 }
 
 /// The range options that the command's name implies. Arguments may set only the others.

@@ -79,10 +79,10 @@ pub(super) fn xadd(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let stream = get_or_create(cx.keys, key)?;
     let id = id.after(stream.history().last_id, now_ms)?;
     stream.push(id, rest);
-    let removed = trim.apply(stream);
+    let cut = trim.plan(stream);
     cx.keys.notify(Events::STREAM, "xadd", key);
-    if removed > 0 {
-        cx.keys.notify(Events::STREAM, "xtrim", key);
+    if let Some(cut) = cut {
+        cut.apply(cx.keys, key);
     }
     write_id(cx.reply, id);
     Ok(())

@@ -5,7 +5,7 @@ use crate::command::args::{integer, is};
 use crate::command::context::Context;
 use crate::command::error::Error;
 use crate::config::Events;
-use crate::keyspace::{Stream, StreamId};
+use crate::keyspace::{Keyspace, Stream, StreamId};
 
 /// Approximate trimming removes whole runs of this many entries or bytes, like the nodes of Redis.
 const RUN_LEN: usize = 100;
@@ -23,6 +23,20 @@ pub(super) struct Trim {
 enum Threshold {
     MaxLen(usize),
     MinId(StreamId),
+}
+
+/// The start of a stream, which is about to be removed.
+pub(super) struct Cut {
+    last: StreamId,
+    blocks: usize,
+}
+
+impl Cut {
+    pub(super) fn apply(self, keys: &mut Keyspace, key: &[u8]) {
+        keys.notify(Events::STREAM, "xtrim", key);
+        let remove = |stream: &mut Stream| _ = stream.remove_range(StreamId::MIN, self.last);
+        keys.trim(key, self.blocks, remove, |stream| stream.after(self.last));
+    }
 }
 
 impl Trim {
@@ -66,9 +80,9 @@ impl Trim {
         }))
     }
 
-    /// Returns the number of removed entries.
-    pub(super) fn apply(&self, stream: &mut Stream) -> usize {
-        self.last_removed(stream).map_or(0, |last| stream.remove_range(StreamId::MIN, last))
+    /// Returns what to remove, if anything.
+    pub(super) fn plan(&self, stream: &Stream) -> Option<Cut> {
+        self.last_removed(stream).map(|last| Cut { last, blocks: stream.blocks_before(last) })
     }
 
     fn last_removed(&self, stream: &Stream) -> Option<StreamId> {
@@ -76,13 +90,17 @@ impl Trim {
             Threshold::MaxLen(len) => (stream.length().checked_sub(len)?, StreamId::MAX),
             Threshold::MinId(id) => (usize::MAX, id.previous()?),
         };
-        let excess = stream.range(StreamId::MIN, end).take(count);
+        let mut entries = stream.range(StreamId::MIN, end);
         if !self.is_approximate {
-            return excess.last().map(|entry| entry.id);
+            // From the nearer end, so that a large trim does not visit what it removes.
+            let kept = stream.length().saturating_sub(count);
+            let last =
+                if kept < count { entries.nth_back(kept) } else { entries.take(count).last() };
+            return last.map(|entry| entry.id);
         }
         let limit = self.limit.map_or(DEFAULT_LIMIT, |it| if it == 0 { usize::MAX } else { it });
         let (mut last, mut len, mut bytes) = (None, 0, 0);
-        for entry in excess.take(limit) {
+        for entry in entries.take(count.min(limit)) {
             (len, bytes) = (len + 1, bytes + entry.bytes());
             if len == RUN_LEN || bytes >= RUN_BYTES || !stream.has_entry_after(entry.id) {
                 (last, len, bytes) = (Some(entry.id), 0, 0);
@@ -98,9 +116,13 @@ pub(super) fn xtrim(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
         trim.accept(&mut options)?.then_some(()).ok_or(Error::SYNTAX)?;
     }
     trim.check(true)?;
-    let removed = cx.keys.get_mut(args[1])?.map_or(0, |stream| trim.apply(stream));
-    if removed > 0 {
-        cx.keys.notify(Events::STREAM, "xtrim", args[1]);
+    let mut removed = 0;
+    if let Some(stream) = cx.keys.get_mut::<Stream>(args[1])?
+        && let Some(cut) = trim.plan(stream)
+    {
+        let before = stream.length();
+        cut.apply(cx.keys, args[1]);
+        removed = before.saturating_sub(cx.keys.get(args[1])?.map_or(0, Stream::length));
     }
     cx.reply.integer(removed);
     Ok(())

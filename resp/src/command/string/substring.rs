@@ -4,7 +4,7 @@ use crate::command::args::{check_value_len, integer, string_range};
 use crate::command::context::Context;
 use crate::command::error::Error;
 use crate::config::Events;
-use crate::keyspace::Ttl;
+use crate::keyspace::Overwrite;
 
 pub(super) fn strlen(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     cx.reply.integer(cx.keys.string(args[1])?.unwrap_or_default().len());
@@ -14,10 +14,10 @@ pub(super) fn strlen(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> 
 pub(super) fn append(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let old = cx.keys.string(args[1])?.unwrap_or_default();
     check_value_len(cx.keys, old.len() + args[2].len())?;
-    let value = [old, args[2]].concat();
-    cx.keys.set_string(args[1], &value, Ttl::Keep);
+    let edit = Overwrite { offset: old.len(), bytes: args[2] };
+    let len = cx.keys.edit_string(args[1], &[edit])?;
     cx.keys.notify(Events::STRING, "append", args[1]);
-    cx.reply.integer(value.len());
+    cx.reply.integer(len);
     Ok(())
 }
 
@@ -41,12 +41,9 @@ pub(super) fn setrange(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error
     }
     let end = start.saturating_add(patch.len());
     check_value_len(cx.keys, end)?;
-    let mut value = old.to_vec();
-    value.resize(old.len().max(end), 0);
-    value[start..end].copy_from_slice(patch);
-    cx.keys.set_string(key, &value, Ttl::Keep);
+    let len = cx.keys.edit_string(key, &[Overwrite { offset: start, bytes: patch }])?;
     cx.keys.notify(Events::STRING, "setrange", key);
-    cx.reply.integer(value.len());
+    cx.reply.integer(len);
     Ok(())
 }
 

@@ -4,10 +4,11 @@
 
 use super::edit_log::EditLog;
 use super::elements::Elements;
+use crate::keyspace::parts::PART_BYTES;
 
 #[derive(Debug, Default)]
 pub(crate) struct LargeString {
-    value: Option<Box<[u8]>>,
+    value: Option<Vec<u8>>,
     log: EditLog,
 }
 
@@ -18,10 +19,21 @@ impl LargeString {
         string
     }
 
-    /// Records no edit, because commands replace the whole collection.
+    /// Records no edit, because the keyspace journals the parts itself.
     pub(in crate::keyspace) fn set(&mut self, value: Option<Box<[u8]>>) {
         self.log.count_elements(value.iter().map(|value| (&[][..], &**value)));
-        self.value = value;
+        self.value = value.map(Vec::from);
+    }
+
+    /// Pads or cuts the string to `len`, and then replaces the bytes at `offset`.
+    pub(in crate::keyspace) fn overwrite(&mut self, offset: usize, bytes: &[u8], len: usize) {
+        let value = self.value.get_or_insert_default();
+        if len > value.capacity() {
+            value.reserve_exact(len.next_multiple_of(PART_BYTES) - value.len());
+        }
+        value.resize(len, 0);
+        value[offset..offset + bytes.len()].copy_from_slice(bytes);
+        self.log.count_elements(std::iter::once((&[][..], &**value)));
     }
 
     pub(in crate::keyspace) fn value(&self) -> Option<&[u8]> {

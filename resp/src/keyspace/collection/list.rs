@@ -4,12 +4,11 @@
 //! however long the list is. An insertion takes a position between its neighbours, and relabels a
 //! few successors when there is none left (Dietz and Sleator's order maintenance).
 
-use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::ops::Range;
 
 use super::edit_log::EditLog;
 use super::elements::Elements;
-use super::packed;
+use super::items::Items;
 
 /// The position of a list's first item, with equal space on both sides.
 const ORIGIN: u64 = 1 << 63;
@@ -28,7 +27,7 @@ pub(crate) enum End {
 /// A Redis list.
 #[derive(Debug, Default)]
 pub(crate) struct List {
-    items: BTreeMap<u64, Box<[u8]>>,
+    items: Items,
     log: EditLog,
 }
 
@@ -37,15 +36,26 @@ impl List {
         self.items.len()
     }
 
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator {
-        self.items.values().map(|item| &**item)
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
+        self.items.iter().map(|(_, item)| item)
     }
 
     /// Returns the items at `indexes`, which are reached from the nearer end.
     pub(crate) fn range(&self, indexes: Range<usize>) -> impl Iterator<Item = &[u8]> {
         let first = self.position(indexes.start);
-        let items = first.into_iter().flat_map(|first| self.items.range(first..));
-        items.take(indexes.len()).map(|(_, item)| &**item)
+        let items = first.into_iter().flat_map(|first| self.items.iter_from(first));
+        items.take(indexes.len()).map(|(_, item)| item)
+    }
+
+    /// Returns a copy of the items at `indexes`.
+    pub(crate) fn slice(&self, indexes: Range<usize>) -> Self {
+        let mut copy = Self::default();
+        self.range(indexes).for_each(|item| copy.push(End::Right, item));
+        copy
+    }
+
+    pub(super) fn as_packed(&self) -> Option<&[u8]> {
+        self.items.as_packed()
     }
 
     pub(crate) fn push(&mut self, end: End, item: &[u8]) {
@@ -54,7 +64,7 @@ impl List {
             let position = self.position_beyond(end);
             position.expect("a renumbered list has space at both ends")
         });
-        self.put(position, item.into());
+        self.put(position, item);
     }
 
     pub(crate) fn pop(&mut self, end: End) -> Option<Box<[u8]>> {
@@ -66,7 +76,7 @@ impl List {
         let Some(position) = self.position(index) else {
             return false;
         };
-        self.put(position, item.into());
+        self.put(position, item);
         true
     }
 
@@ -86,14 +96,14 @@ impl List {
         let mut position = base;
         for item in std::iter::once(item.into()).chain(moved) {
             position += step;
-            self.put(position, item);
+            self.put(position, &item);
         }
     }
 
     /// Removes up to `limit` items equal to `item`, nearest to `from` first, and counts them.
     pub(crate) fn remove_equal(&mut self, item: &[u8], from: End, limit: usize) -> usize {
-        let equal = self.items.iter().filter(|(_, other)| ***other == *item);
-        let equal = equal.map(|(position, _)| *position);
+        let equal = self.items.iter().filter(|(_, other)| *other == item);
+        let equal = equal.map(|(position, _)| position);
         let positions: Vec<_> = match from {
             End::Left => equal.take(limit).collect(),
             End::Right => equal.rev().take(limit).collect(),
@@ -117,18 +127,18 @@ impl List {
     fn position(&self, index: usize) -> Option<u64> {
         let from_right = self.len().checked_sub(index)?.checked_sub(1)?;
         if index <= from_right {
-            self.items.keys().nth(index).copied()
+            self.items.iter().nth(index).map(|(position, _)| position)
         } else {
-            self.items.keys().nth_back(from_right).copied()
+            self.items.iter().nth_back(from_right).map(|(position, _)| position)
         }
     }
 
     fn position_at(&self, end: End) -> Option<u64> {
         let entry = match end {
-            End::Left => self.items.first_key_value(),
-            End::Right => self.items.last_key_value(),
+            End::Left => self.items.iter().next(),
+            End::Right => self.items.iter().next_back(),
         };
-        entry.map(|(position, _)| *position)
+        entry.map(|(position, _)| position)
     }
 
     /// Returns the position for a push, unless the positions at that end are exhausted.
@@ -146,7 +156,7 @@ impl List {
     fn space_after(&self, base: u64) -> Option<(u64, Vec<u64>)> {
         let mut crowded = Vec::new();
         let mut placed = 1;
-        for (&position, _) in self.items.range((Bound::Excluded(base), Bound::Unbounded)) {
+        for (position, _) in self.items.iter_from(base).skip(1) {
             let step = (position - base) / (placed + 1);
             if step >= placed {
                 return Some((step, crowded));
@@ -163,19 +173,18 @@ impl List {
         let items: Vec<_> = std::iter::from_fn(|| self.pop(End::Left)).collect();
         let mut position = ORIGIN;
         for item in items {
-            self.put(position, item);
+            self.put(position, &item);
             position += GAP;
         }
     }
 
-    fn put(&mut self, position: u64, item: Box<[u8]>) {
-        let old = self.items.get(&position).map(|old| &**old);
-        self.log.set(&position.to_be_bytes(), &item, old);
+    fn put(&mut self, position: u64, item: &[u8]) {
+        self.log.set(&position.to_be_bytes(), item, self.items.get(position));
         self.items.insert(position, item);
     }
 
     fn take(&mut self, position: u64) -> Option<Box<[u8]>> {
-        let item = self.items.remove(&position)?;
+        let item = self.items.remove(position)?;
         self.log.remove(&position.to_be_bytes(), &item, None);
         Some(item)
     }
@@ -187,14 +196,11 @@ impl Elements for List {
     }
 
     fn has(&self, name: &[u8]) -> bool {
-        name.try_into().is_ok_and(|name| self.items.contains_key(&u64::from_be_bytes(name)))
+        name.try_into().is_ok_and(|name| self.items.get(u64::from_be_bytes(name)).is_some())
     }
 
     fn load(&mut self, packed: &[u8]) {
-        let item = |(name, item): (&[u8], &[u8])| {
-            Some((u64::from_be_bytes(*name.first_chunk()?), item.into()))
-        };
-        self.items.extend(packed::elements(packed).filter_map(item));
+        self.items = Items::new(packed);
         self.log.count(packed);
     }
 
@@ -215,13 +221,13 @@ impl Elements for List {
             return;
         };
         match value {
-            Some(item) => self.put(position, item.into()),
+            Some(item) => self.put(position, item),
             None => drop(self.take(position)),
         }
     }
 
     fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
-        for (position, item) in &self.items {
+        for (position, item) in self.items.iter() {
             visit(&position.to_be_bytes(), item);
         }
     }

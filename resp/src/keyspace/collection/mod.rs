@@ -4,6 +4,7 @@ mod edit_log;
 mod elements;
 mod fields;
 mod hash;
+mod items;
 mod large_string;
 mod list;
 pub(super) mod packed;
@@ -92,6 +93,9 @@ impl AnyCollection {
     /// Returns the [packed] elements, unless they exceed a number or a size.
     pub(super) fn pack(&self, (len_max, bytes_max): (usize, usize)) -> Option<Vec<u8>> {
         let elements = Some(self.elements()).filter(|elements| elements.len() <= len_max)?;
+        if let Some(bytes) = List::downcast(self).and_then(List::as_packed) {
+            return (bytes.len() <= bytes_max).then(|| bytes.to_vec());
+        }
         let (mut bytes, mut fits) = (Vec::with_capacity(256), true);
         elements.for_each_element(&mut |name, value| {
             fits &= bytes.len() + name.len() + value.len() <= bytes_max;

@@ -10,8 +10,6 @@ use crate::keyspace::layout::Kind;
 /// The most elements and bytes, which every search and edit may pass over.
 pub(in crate::keyspace) const LEN_MAX: usize = 128;
 pub(in crate::keyspace) const BYTES_MAX: usize = 4 << 10;
-/// A list is rebuilt item by item for each command.
-const LIST_LEN_MAX: usize = 32;
 const LONG: u8 = 0x80;
 
 /// Packed elements with random access.
@@ -35,9 +33,20 @@ impl Packed {
         self.starts.len()
     }
 
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     pub(super) fn at(&self, index: usize) -> (&[u8], &[u8]) {
-        take_element(&mut &self.bytes[self.starts[index].into()..])
-            .expect("invariant: an element starts there")
+        self.element_from(self.starts[index])
+    }
+
+    /// Like [`slice::binary_search_by`].
+    pub(super) fn binary_search_by(
+        &self,
+        compare: impl Fn((&[u8], &[u8])) -> Ordering,
+    ) -> Result<usize, usize> {
+        self.starts.binary_search_by(|&start| compare(self.element_from(start)))
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -69,6 +78,10 @@ impl Packed {
         self.starts[index..].iter_mut().for_each(|later| *later -= removed as u16);
     }
 
+    fn element_from(&self, start: u16) -> (&[u8], &[u8]) {
+        take_element(&mut &self.bytes[start.into()..]).expect("invariant: an element starts there")
+    }
+
     fn start_of(&self, index: usize) -> usize {
         self.starts.get(index).map_or(self.bytes.len(), |&start| start.into())
     }
@@ -76,8 +89,7 @@ impl Packed {
 
 pub(in crate::keyspace) const fn len_max(kind: Kind) -> usize {
     match kind {
-        Kind::Hash | Kind::Set | Kind::SortedSet => LEN_MAX,
-        Kind::List => LIST_LEN_MAX,
+        Kind::Hash | Kind::Set | Kind::List | Kind::SortedSet => LEN_MAX,
         Kind::String | Kind::Stream | Kind::LargeString => 0,
     }
 }
@@ -114,7 +126,7 @@ pub(in crate::keyspace) fn is_valid(kind: Kind, bytes: &[u8]) -> bool {
 }
 
 /// Appends an element of at most [`BYTES_MAX`].
-pub(super) fn put_element(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+pub(in crate::keyspace) fn put_element(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     for field in [name, value] {
         match (field.len() as u16).to_be_bytes() {
             [0, low] if low < LONG => out.push(low),
@@ -126,7 +138,7 @@ pub(super) fn put_element(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
 
 /// Leaves `bytes` unchanged if the element is incomplete.
 #[inline]
-fn take_element<'a>(bytes: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+pub(in crate::keyspace) fn take_element<'a>(bytes: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
     let split_field = |bytes: &'a [u8]| match bytes {
         [len @ ..LONG, rest @ ..] => rest.split_at_checked((*len).into()),
         [high, low, rest @ ..] => {

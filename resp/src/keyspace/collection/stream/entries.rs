@@ -5,7 +5,7 @@
 //! These numbers are in LEB128.
 //!
 //! Two leaders write the same or overlapping blocks only if their IDs collide too. A block therefore
-//! simply ends where the next begins.
+//! simply ends where the next begins, and the keyspace reports the entries that this loses.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -127,13 +127,40 @@ impl Entries {
         old
     }
 
+    /// Returns the first entry that setting a block would overwrite with other content, or hide.
+    pub(super) fn displaced_by(&self, name: StreamId, block: &[u8]) -> Option<StreamId> {
+        let (first, last) = (StreamId { seq: 0, ..name }, StreamId { seq: u64::MAX, ..name });
+        let earlier = self.blocks.range(first..=name).next_back();
+        let displaced = earlier.and_then(|(&other, old)| {
+            if other < name {
+                return decode(other, old).find(|entry| entry.id >= name);
+            }
+            let mut new = (!block.starts_with(old)).then(|| decode(name, block).peekable())?;
+            decode(name, old).find(|old| {
+                while new.next_if(|new| new.id < old.id).is_some() {}
+                new.peek().is_some_and(|new| new.id == old.id && new.content != old.content)
+            })
+        });
+        let hidden = || {
+            let next = self.block_after(name).filter(|&next| next <= last)?;
+            decode(name, block).find(|entry| entry.id >= next)
+        };
+        displaced.or_else(hidden).map(|entry| entry.id)
+    }
+
     fn visible<'a>(
         &self,
         name: StreamId,
         block: &'a [u8],
     ) -> impl Iterator<Item = StreamEntry<'a>> + use<'a> {
-        let next = self.blocks.range((Excluded(name), Unbounded)).next().map(|(&next, _)| next);
+        // Most blocks of a slow stream have only their first entry, which nothing can hide.
+        let has_later = decode(name, block).any(|entry| entry.id > name);
+        let next = has_later.then(|| self.block_after(name)).flatten();
         decode(name, block).take_while(move |entry| next.is_none_or(|next| entry.id < next))
+    }
+
+    fn block_after(&self, name: StreamId) -> Option<StreamId> {
+        self.blocks.range((Excluded(name), Unbounded)).next().map(|(&next, _)| next)
     }
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct Stream {
     entries: Entries,
     groups: BTreeMap<Box<[u8]>, Group>,
     elements: usize,
+    /// An entry that an [applied](Elements::apply) block has overwritten or hidden.
+    displaced: Option<StreamId>,
     log: EditLog,
 }
 
@@ -64,6 +66,25 @@ impl Stream {
 
     pub(crate) fn blocks(&self) -> usize {
         self.entries.blocks().len()
+    }
+
+    /// Returns the number of blocks that begin before an ID.
+    pub(crate) fn blocks_before(&self, id: StreamId) -> usize {
+        self.entries.blocks().range(..id).count()
+    }
+
+    /// Returns a copy from which the entries up to `last` have been removed.
+    pub(crate) fn after(&self, last: StreamId) -> Self {
+        let (mut copy, first) = (Self::default(), self.entries.block_of(last).unwrap_or(last));
+        self.for_each_from(first, &mut |name, value| copy.apply(name, Some(value)));
+        copy.remove_range(StreamId::MIN, last);
+        let removed = self.entries_added().saturating_sub(copy.length() as u64);
+        copy.set_history(Some(History { removed, ..self.history() }));
+        copy
+    }
+
+    pub(in crate::keyspace) const fn take_displaced(&mut self) -> Option<StreamId> {
+        self.displaced.take()
     }
 
     /// Returns the history, with the highest ID that was ever added.
@@ -182,6 +203,23 @@ impl Stream {
         }
     }
 
+    /// Visits all elements but the blocks before `first`.
+    fn for_each_from(&self, first: StreamId, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        let mut visit = |name: Name<'_>, value: &[u8]| visit(&encode(&name), value);
+        self.history.iter().for_each(|history| visit(Name::History, &encode(history)));
+        let blocks = self.entries.blocks().range(first..);
+        blocks.for_each(|(&name, block)| visit(Name::Block(name), block));
+        for (name, group) in &self.groups {
+            group.cursor.iter().for_each(|cursor| visit(Name::Cursor(name), &encode(cursor)));
+            for (consumer, Consumer { seen_at, .. }) in &group.consumers {
+                seen_at.iter().for_each(|at| visit(Name::Seen(name, consumer), &encode(at)));
+            }
+            for (&id, delivery) in &group.pending {
+                visit(Name::Delivery(name, id), &encode(delivery));
+            }
+        }
+    }
+
     fn set_block(&mut self, name: StreamId, new: Option<&[u8]>) {
         let old = self.entries.set(name, new);
         self.record_bytes(Name::Block(name), new, old.as_deref());
@@ -239,7 +277,9 @@ impl Elements for Stream {
         match postcard::from_bytes(name) {
             Ok(Name::History) => self.set_history(decode(value)),
             Ok(Name::Block(name)) => {
-                self.set_block(name, value.filter(|block| entries::is_valid(name, block)));
+                let block = value.filter(|block| entries::is_valid(name, block));
+                self.displaced = block.and_then(|block| self.entries.displaced_by(name, block));
+                self.set_block(name, block);
             }
             Ok(Name::Cursor(group)) => self.set_cursor(group, decode(value)),
             Ok(Name::Seen(group, consumer)) => self.set_seen(group, consumer, decode(value)),
@@ -249,18 +289,7 @@ impl Elements for Stream {
     }
 
     fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
-        let mut visit = |name: Name<'_>, value: &[u8]| visit(&encode(&name), value);
-        self.history.iter().for_each(|history| visit(Name::History, &encode(history)));
-        self.entries.blocks().iter().for_each(|(&name, block)| visit(Name::Block(name), block));
-        for (name, group) in &self.groups {
-            group.cursor.iter().for_each(|cursor| visit(Name::Cursor(name), &encode(cursor)));
-            for (consumer, Consumer { seen_at, .. }) in &group.consumers {
-                seen_at.iter().for_each(|at| visit(Name::Seen(name, consumer), &encode(at)));
-            }
-            for (&id, delivery) in &group.pending {
-                visit(Name::Delivery(name, id), &encode(delivery));
-            }
-        }
+        self.for_each_from(StreamId::MIN, visit);
     }
 }
 
