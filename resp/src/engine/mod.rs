@@ -297,6 +297,7 @@ impl Engine {
                 .cloned()
                 .chain(self.keyspace.fallback_finding())
                 .chain(self.format_finding())
+                .chain(self.keyspace.stream_conflict())
                 .collect(),
             ..self.counters.clone()
         }

@@ -69,6 +69,7 @@ impl Keyspace {
 
     /// Journals the next part of the work that is too large for one batch.
     pub(crate) fn continue_work(&mut self) {
+        self.pack_quiet_lists();
         self.unpack_some();
         self.delete_some();
         for (db, parts) in self.parts.iter_mut().enumerate() {
