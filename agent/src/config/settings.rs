@@ -816,6 +816,7 @@ resp-strong-databases = []               # default
 resp-maxmemory-policy = \"noeviction\"     # default
 # resp-max-staleness: none               # default
 resp-min-replicas = 0                    # default
+resp-regions-upgraded = false            # default
 resp-keyspace-events = \"\"                # default
 resp-max-clients = 10000                 # default
 resp-max-request = \"32MiB\"               # default

@@ -250,6 +250,7 @@ fn resp_settings_reach_the_server_and_round_trip() {
         resp-maxmemory-policy = "allkeys-lru"
         resp-max-staleness = "2.5s"
         resp-min-replicas = 1
+        resp-regions-upgraded = true
         resp-keyspace-events = "Ex"
         resp-max-clients = 2
         resp-max-request = "3MB"
@@ -265,6 +266,7 @@ fn resp_settings_reach_the_server_and_round_trip() {
     assert_eq!(print(&reloaded, false), printed);
     let server = reloaded.resp.read(u64::MAX).unwrap();
     let sizes = [server.max_request_bytes, server.max_output_bytes, server.max_buffer_bytes];
+    assert!(server.regions_upgraded);
     assert_eq!(sizes, [3_000_000, 4_000_000, 5_000_000]);
     assert_eq!(
         [server.min_replicas_to_write, server.max_clients, server.max_tracked_keys],

@@ -52,7 +52,7 @@ struct Announced {
     namespaces: Vec<String>,
     config: Config,
     /// The values of the [`limits`], unless its release does not announce them.
-    limits: [Option<String>; 4],
+    limits: [Option<String>; 5],
 }
 
 impl Agreement {
@@ -109,8 +109,11 @@ impl Engine {
     pub(super) fn choose_packing(&mut self, spans_regions: bool) {
         self.keyspace.limits.released = self.agreement.released.keys().next().cloned();
         // Another region has its own leader, and may run any release.
-        self.keyspace.packing = if spans_regions || !self.agreement.released.is_empty() {
+        let may_be_released = spans_regions && !self.config.regions_upgraded;
+        self.keyspace.packing = if may_be_released || !self.agreement.released.is_empty() {
             Packing::Never
+        } else if spans_regions {
+            Packing::New
         } else {
             match (self.progress.recovering_since, self.election.uncertainty()) {
                 (None, Duration::ZERO) => Packing::Always,
@@ -263,12 +266,13 @@ impl Engine {
 }
 
 /// Returns the limits that the leader applies to the commands of all agents.
-fn limits(config: &Config) -> [(&'static str, String); 4] {
+fn limits(config: &Config) -> [(&'static str, String); 5] {
     [
         ("resp-max-request", config.max_request_bytes.to_string()),
         ("resp-max-output", config.max_output_bytes.to_string()),
         ("resp-script-timeout", weft::text::duration::format(config.script_timeout)),
         ("resp-script-memory", config.script_memory_bytes.to_string()),
+        ("resp-regions-upgraded", config.regions_upgraded.to_string()),
     ]
 }
 
