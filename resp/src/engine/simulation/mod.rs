@@ -16,6 +16,7 @@
 //! | `atomic` | Atomicity at the limits of the server, and valid databases after a partition |
 //! | `storage` | Packed collections, and the cost of commands on large keys |
 //! | `large`, `streams` | Values that take several entries, and streams across agents |
+//! | `edits` | Edits that avoid rewriting their key, through restarts and partitions |
 //! | `one_server` | Subscribers, reads, events, settings and statistics on any agent |
 //! | `strong` | Strong databases: their commands, limits and behaviour under faults |
 //!
@@ -26,6 +27,7 @@ mod checkers;
 mod cluster;
 mod consumers;
 mod crashes;
+mod edits;
 mod guarantees;
 mod history;
 mod injected_bugs;

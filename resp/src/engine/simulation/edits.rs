@@ -1,0 +1,162 @@
+//! Edits that avoid rewriting their key, through restarts, crashes and partitions.
+
+use weft::sim::PeerAt;
+
+use super::cluster::{Cluster, Settings};
+use super::guarantees::partition;
+use super::seconds;
+use super::value::Value::{self, Integer};
+use crate::bugs::Bug;
+use crate::config::{Config, Eviction};
+use crate::engine::testing::Fleet;
+use crate::keyspace::Packing;
+
+const HASHES: usize = 100;
+
+/// Starts two agents, and returns them with the leader first.
+fn two_agents(settings: Settings) -> (Cluster, [PeerAt; 2]) {
+    let cluster = Cluster::new(1, 2, settings);
+    let agents = cluster.by_role().try_into().expect("two agents");
+    (cluster, agents)
+}
+
+/// Runs a command on each hash, whose key replaces `$`.
+fn on_hashes(cluster: &mut Cluster, agent: PeerAt, template: &str) -> Vec<Value> {
+    let commands = (0..HASHES).map(|key| template.replace('$', &format!("hash:{key}")));
+    cluster.pipeline(agent, &Vec::from_iter(commands))
+}
+
+fn used_bytes(cluster: &mut Cluster, agent: PeerAt) -> i64 {
+    on_hashes(cluster, agent, "MEMORY USAGE $").iter().map(Value::number).sum()
+}
+
+#[test]
+fn edited_hashes_still_fit_after_a_crash_or_restart() {
+    for (eviction, restarts) in [(Eviction::AllKeysLru, false), (Eviction::NoEviction, true)] {
+        let mut settings = Settings::default();
+        (settings.config.max_memory, settings.config.eviction) = (Some(100_000), eviction);
+        let (mut cluster, [mut leader, follower]) = two_agents(settings);
+        let fields = String::from_iter((0..10).map(|field| format!(" field{field} 1000")));
+        on_hashes(&mut cluster, leader, &format!("HSET ${fields}"));
+        let before = used_bytes(&mut cluster, leader);
+        let snapshot = cluster.save(leader);
+        cluster.crash(follower);
+        if restarts {
+            cluster.crash(leader);
+            cluster.settings.snapshot = Some(snapshot.to_path_buf());
+            leader = cluster.start(cluster.sim.host(leader));
+            cluster.settings.snapshot = None;
+        }
+        cluster.run_for(seconds(15));
+        let edited = vec![Integer(1001); HASHES];
+        assert_eq!(on_hashes(&mut cluster, leader, "HINCRBY $ field3 1"), edited);
+        assert_eq!(cluster.entries(leader), 2 * HASHES);
+        cluster.pipeline(leader, &["SWAPDB 0 1"; 2]);
+        let successor = cluster.start(cluster.sim.host(follower));
+        assert_eq!(cluster.converge().unwrap().len(), HASHES);
+        for agent in [leader, successor] {
+            assert_eq!(cluster.call(agent, "HGET hash:7 field3"), "1001".into());
+            assert!(used_bytes(&mut cluster, agent) <= 2 * before);
+        }
+        on_hashes(&mut cluster, leader, "DEL $");
+        assert_eq!(cluster.entries(leader), 0);
+    }
+}
+
+fn two_agents_with_a_long_list(bug: Option<Bug>) -> (Cluster, [PeerAt; 2]) {
+    let (mut cluster, agents) = two_agents(Settings { bug, ..Settings::default() });
+    cluster.pipeline(agents[0], &[&format!("RPUSH k{} last", " x".repeat(8_300)), "WAIT 1 0"]);
+    (cluster, agents)
+}
+
+#[test]
+fn large_trim_deletes_its_elements_between_other_writes() {
+    let (mut cluster, agents) = two_agents_with_a_long_list(None);
+    cluster.call(agents[0], "LTRIM k -1 -1");
+    assert!(cluster.entries(agents[0]) > 5_000);
+    assert_eq!(cluster.converge().unwrap()["k"].1, ["last".into()]);
+    assert_eq!(agents.map(|agent| cluster.entries(agent)), [1; 2]);
+}
+
+#[test]
+fn large_trim_in_a_partition_keeps_the_other_sides_items() {
+    for bug in [None, Some(Bug::PacksWhileApart)] {
+        let (mut cluster, [leader, alone]) = two_agents_with_a_long_list(bug);
+        partition(&mut cluster, alone);
+        cluster.run_for(seconds(5));
+        cluster.call(alone, "RPUSH k pushed");
+        cluster.call(leader, "LTRIM k -1 -1");
+        let is_merged = cluster.converge().unwrap()["k"].1 == ["last".into(), "pushed".into()];
+        assert_eq!(is_merged, bug.is_none());
+    }
+}
+
+#[test]
+fn edits_of_a_large_string_reach_followers_and_their_watches() {
+    let (mut cluster, [leader, follower]) = two_agents(Settings::default());
+    let mut model = "-".repeat(1_090_000);
+    cluster.call(follower, &format!("SET k {model}"));
+    let tracker = cluster.connect(follower);
+    for command in ["HELLO 3", "CLIENT TRACKING ON", "STRLEN k"] {
+        cluster.send(tracker, command);
+        cluster.reply(tracker);
+    }
+    cluster.call(leader, "SETRANGE k 64510 across");
+    model.replace_range(64_510..64_516, "across");
+    assert!(
+        matches!(cluster.reply(tracker), Value::Push(items) if items[0] == "invalidate".into())
+    );
+    // The second round needs a further part.
+    for letter in ["a", "b", "c"] {
+        let tail = letter.repeat(2_000);
+        cluster.pipeline(follower, &[format!("APPEND k {tail}"), format!("APPEND k {tail}")]);
+        model += &tail.repeat(2);
+        assert!(cluster.call(follower, "GET k").text() == model);
+    }
+    cluster.start(2);
+    assert!(cluster.converge().unwrap()["k"].1[0].text() == model);
+}
+
+#[test]
+fn edits_of_a_large_string_by_two_leaders_do_not_mix() {
+    for bug in [None, Some(Bug::PacksWhileApart)] {
+        let (mut cluster, [old, other]) = two_agents(Settings { bug, ..Settings::default() });
+        cluster.call(other, "SETRANGE k 1099999 z");
+        cluster.isolate(&[old]);
+        cluster.call(old, "SETRANGE k 0 early");
+        partition(&mut cluster, old);
+        cluster.call(other, "SETRANGE k 500000 late");
+        let dump = cluster.converge().unwrap();
+        let value = dump["k"].1[0].text();
+        assert_eq!((value.len(), &value[500_000..500_004]), (1_100_000, "late"));
+        assert_eq!(value.starts_with("early"), bug.is_some());
+    }
+}
+
+#[test]
+fn stream_entries_that_another_leader_displaces_are_reported() {
+    for (theirs, is_lost) in [("5-1", true), ("5-2", true), ("5-3", true), ("5-4", false)] {
+        let (mut cluster, [leader, alone]) = two_agents(Settings::default());
+        for command in ["XADD s 1-1 n 1", "XADD s 1-2 n 2", "XADD s 1-3 n 3", "XDEL s 1-2"] {
+            cluster.call(alone, command);
+        }
+        partition(&mut cluster, alone);
+        cluster.pipeline(leader, &["XADD s 5-1 n ours", "XADD s 5-3 n ours"]);
+        cluster.run_for(seconds(1));
+        cluster.call(alone, &format!("XADD s {theirs} n theirs"));
+        cluster.converge().unwrap();
+        assert_eq!(cluster.call(leader, "XLEN s") != Integer(5), is_lost);
+        let is_reported = |agent| cluster.reports(agent, "redis_stream_conflict");
+        assert_eq!(is_reported(leader), is_lost, "{theirs}");
+        assert!(is_lost || !is_reported(alone));
+    }
+}
+
+#[test]
+fn regions_pack_new_collections_once_they_are_declared_upgraded() {
+    for (regions_upgraded, expected) in [(false, Packing::Never), (true, Packing::New)] {
+        let mut fleet = Fleet::new(1, &Config { regions_upgraded, ..Config::default() });
+        fleet.engines[0].choose_packing(true);
+        assert_eq!(fleet.engines[0].keyspace.packing, expected);
+    }
+}
