@@ -41,6 +41,7 @@ KEYS = 100_000
 # Large values get fewer keys, so that the data set stays within this size.
 DATA_BYTES_MAX = 100_000_000
 REPLICAS = 4
+BACKLOGS = (10, 100, 1000)
 # This many random values exceed the 64 MiB of Weft's repair log.
 LOG_FILLING_KEYS = 400_000
 # The number of values that are compared on each replica after a round.
@@ -182,6 +183,8 @@ class Server:
                 return None
             case b"$", length:
                 return self.input.read(int(length) + 2)[:-2]
+            case b"*", length:
+                return [self._read_reply() for _ in range(int(length))]
             case _:
                 raise BenchmarkError(f"port {self.port} replied {line.decode()!r}")
 
@@ -192,6 +195,18 @@ class Server:
     def resident_bytes(self) -> int:
         pages = Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]
         return int(pages) * os.sysconf("SC_PAGE_SIZE")
+
+    def used_bytes(self) -> int:
+        """Returns `used_memory`, without the connection buffers that Redis includes."""
+        info = self.info()
+        if "weft_leader" in info:
+            return int(info["used_memory"])
+        buffers = self.call("CLIENT", "INFO").split(b"tot-mem=")[1].split()[0]
+        return int(info["used_memory"]) - int(buffers)
+
+    def cpu_seconds(self) -> float:
+        # The clock that clock_getcpuclockid returns on Linux. /proc counts in steps of 10 ms.
+        return time.clock_gettime(~self.process.pid << 3 | 2)
 
     def fill(self, indexes: range) -> None:
         """Writes a random value to each key."""
@@ -223,7 +238,11 @@ def start_redis(program: str, stack: contextlib.ExitStack, count: int) -> Group:
 
 
 def start_weft(
-    binary: Path, stack: contextlib.ExitStack, count: int, flags: Sequence[str] = ()
+    binary: Path,
+    stack: contextlib.ExitStack,
+    count: int,
+    flags: Sequence[str] = (),
+    limit: str = "1GiB",
 ) -> Group:
     ports, group = free_ports(3 * count), []
     key_file = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "key"
@@ -240,7 +259,7 @@ def start_weft(
             f"{HOST}:{http_port}",
         ]
         command += ["--bind", f"{HOST}:{mesh_port}", "--key-file", str(key_file)]
-        command += ["--resp", f"{HOST}:{port}", "--replicated-limit", "1GiB", *flags]
+        command += ["--resp", f"{HOST}:{port}", "--replicated-limit", limit, *flags]
         if index > 0:
             command += ["--seed", f"{HOST}:{ports[count]}"]
         group.append(Server(stack, command, port))
@@ -382,6 +401,20 @@ def stream_writes(group: Group, divisor: int) -> list[float]:
     return [requests / seconds]
 
 
+def queue(group: Group, divisor: int) -> list[float]:
+    """Pushes and pops job IDs behind backlogs below, within and above the limits of packing."""
+    requests, rates = 200_000 // divisor, []
+    batch = encode([("RPUSH", "queue", "1000000"), ("LPOP", "queue")] * (PIPELINE // 2))
+    for backlog in BACKLOGS:
+        group[0].pipeline([("DEL", "queue"), ("RPUSH", "queue", *["1000000"] * backlog)])
+        seconds = batches_seconds(group[0], [batch], requests // PIPELINE, 3 * PIPELINE // 2)
+        wait_for_replicas(group)
+        if int(group[-1].call("LLEN", "queue")) != backlog:
+            raise MissingDataError("a replica's queue has the wrong length")
+        rates.append(requests / seconds)
+    return rates
+
+
 def watch_for_suspects(group: Group, is_done: Callable[[], bool]) -> None:
     """Fails unless every agent sees all as alive, which it checks ten times a second."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -499,6 +532,11 @@ SCENARIOS = {
         replicas=1,
     ),
     "xadd": Scenario(["XADD/s, pipelined"], stream_writes, at_least=0.7),
+    "queue": Scenario(
+        [f"RPUSH and LPOP/s, {backlog:,} queued, one replica" for backlog in BACKLOGS],
+        queue,
+        replicas=1,
+    ),
     "get-unpipelined": Scenario(
         ["GET/s, unpipelined"], partial(reads, requests=150_000, pipeline=1), at_least=0.95
     ),

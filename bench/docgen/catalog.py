@@ -29,6 +29,7 @@ REMEDIES = {
 }
 
 LOCAL = "scripts/bench-local.sh"
+MEMORY = "scripts/bench-memory.sh --only"
 SIM = "cargo run --release -p weft-sim --"
 JSON = "--output json"
 SYSTEMS = "--systems weft-sealed,nats,redis"
@@ -72,7 +73,11 @@ BENCHMARKS = {
         f" --rate 1000,0 --seconds 2 --rounds 3 {JSON}",
         (NATS,),
     ),
-    "memory": Benchmark("scripts/bench-memory.sh", (REDIS,), completion_text="FLUSHALL"),
+    "memory": Benchmark(f"{MEMORY} idle limit small changes", (REDIS,), completion_text="FLUSHALL"),
+    "memory-shapes": Benchmark(f"{MEMORY} shapes", (REDIS,), completion_text="| Data"),
+    "redis-costs": Benchmark(
+        f"{MEMORY} edits trims sketches bitmaps save", (REDIS,), completion_text="saving"
+    ),
     "sinks": Benchmark("scripts/bench-sink.sh", ("nginx", "curl")),
     "reads": Benchmark(f"{LOCAL} reads", (REDIS,), plots=("reads",)),
     "options": Benchmark(

@@ -269,7 +269,7 @@ def staleness(output: str) -> str:
 RENDERERS: dict[str, Callable[[str], str]] = {
     **dict.fromkeys(["invalidation", "hosts", "options", "regions"], cluster),
     **dict.fromkeys(["replicated", "reads", "failover", "dashboard"], summary),
-    **dict.fromkeys(["python", "python-recycle"], printed_markdown),
+    **dict.fromkeys(["python", "python-recycle", "memory-shapes"], printed_markdown),
     "cache": cache,
     "hit-ratio": hit_ratio,
     "phases": phases,
@@ -320,12 +320,15 @@ RENDERERS: dict[str, Callable[[str], str]] = {
             "Ratio": "ratio",
         }
     ),
-    "memory": text_table(
-        r"^(.+?) +([\d.]+)  <= ([\d.]+) *(met|NOT MET)$",
-        "Measurement",
-        "Result",
-        "At most",
-        "Verdict",
+    **dict.fromkeys(
+        ["memory", "redis-costs"],
+        text_table(
+            r"^(.+?) +([\d.]+)  <= ([\d.]+) *(met|NOT MET)$",
+            "Measurement",
+            "Result",
+            "At most",
+            "Verdict",
+        ),
     ),
     "detection": text_table(r"(\w+): median (\S+), maximum (\S+)", "Profile", "Median", "Maximum"),
     "dashboard-delay": text_table(
