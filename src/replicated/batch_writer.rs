@@ -29,6 +29,9 @@ const LATE_AFTER: Duration = Duration::from_secs(1);
 /// A write of this size waits for the next pass if it could then be a patch. A pass costs about as
 /// much as sending this many bytes.
 const DEFERRED_BYTES_MIN: usize = 8 << 10;
+/// A patch takes the size of its value, divided by this, from the send window. Receivers copy the
+/// whole value, which is about this much cheaper than receiving it.
+const PATCH_DISCOUNT: usize = 16;
 
 /// A batch, and how much of it has been published.
 pub(crate) struct BatchWriter {
@@ -195,7 +198,7 @@ impl BatchWriter {
         &mut self,
         index: usize,
         (replica, unapplied): (&Replica, &Unapplied),
-        node: &Node,
+        node: &mut Node,
         now: Now,
     ) {
         let slot = &self.batch.values[index];
@@ -205,6 +208,7 @@ impl BatchWriter {
             && let text = &self.batch.texts[slot.text.clone()]
             && let Some(patch) = replica.to_patch((text, source), node, now.at)
         {
+            node.surcharge(text.len() / PATCH_DISCOUNT);
             *self.saved_records.entry(slot.namespace).or_default() += slot.records() - 1;
             let (key, _) = split_message(&patch);
             if !key.starts_with(ELEMENT_PREFIX) {

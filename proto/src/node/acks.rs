@@ -23,6 +23,13 @@ impl Node {
         self.stats.records_issued
     }
 
+    /// Makes the next batch take more of the send window, for a record that costs its receivers more
+    /// than its size suggests.
+    #[doc(hidden)]
+    pub const fn surcharge(&mut self, bytes: usize) {
+        self.spread.window.surcharge_bytes += bytes as u64;
+    }
+
     /// Returns the members whose acknowledgements advanced since the last call, each with its
     /// previous and current position.
     pub fn take_risen(&mut self) -> Vec<(PeerId, Seq, Seq)> {

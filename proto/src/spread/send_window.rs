@@ -83,6 +83,8 @@ pub struct SendWindow {
     /// The last sequence number of each batch and the stream's size up to it, in ascending order.
     offsets: VecDeque<(Seq, u64)>,
     issued_bytes: u64,
+    /// Counts towards the size of the next batch.
+    pub(crate) surcharge_bytes: u64,
     head: Seq,
     /// The highest sequence number confirmed by any receiver, including removed ones.
     confirmed: Seq,
@@ -108,6 +110,7 @@ impl SendWindow {
             totals: Totals::default(),
             offsets: VecDeque::new(),
             issued_bytes: 0,
+            surcharge_bytes: 0,
             head: Seq(0),
             confirmed: Seq(0),
             slowest_bytes: 0,
@@ -174,7 +177,7 @@ impl SendWindow {
                 self.totals.add(peer, receiver, last);
             }
         }
-        self.issued_bytes += bytes as u64;
+        self.issued_bytes += bytes as u64 + std::mem::take(&mut self.surcharge_bytes);
         self.head = last;
         if self.offsets.len() == OFFSETS_MAX {
             self.offsets.pop_front();

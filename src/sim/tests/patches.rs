@@ -46,3 +46,29 @@ fn replica_without_the_base_of_a_patch_copies_the_value() {
     assert!(converges(1, None) && converges(40, None));
     assert!(!converges(1, Some(Bug::PatchesAnyBase)));
 }
+
+#[test]
+fn patches_wait_for_a_slow_replica() {
+    let (mut sim, [a, b], replicas) = replicated_mesh(["a", "b"]);
+    let mut extension = sim.extension(a, "writer", Waker::noop().clone());
+    let (namespace, mut value) = (extension.follow(&replicas[0]), vec![1; 900_000]);
+    write(&mut sim, a, replicas[0].set("k", &value)).unwrap();
+    sim.run_for(2_000 * STEP);
+    sim.pause(b, true);
+    let before = sim.totals().bytes;
+    let is_held = (0..100).any(|byte| {
+        value.push(byte);
+        let mut batch = WriteBatch::default();
+        batch.set(namespace, b"k", &value, SetOptions::default()).unwrap();
+        batch.derive_from(b"k");
+        extension.write(batch);
+        sim.wake(a);
+        sim.run_for(STEP);
+        drop(extension.poll());
+        extension.is_writing()
+    });
+    assert!(is_held && sim.totals().bytes - before < 50_000);
+    sim.pause(b, false);
+    sim.run_for(1_000 * STEP);
+    assert!(replicas[1].get("k").unwrap() == Some(value));
+}
