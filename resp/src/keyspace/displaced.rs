@@ -10,6 +10,7 @@ use std::mem::take;
 use weft::extension::Entry;
 
 use super::Keyspace;
+use super::database::Body;
 use super::layout::{Kind, split_element_key};
 use super::record::Record;
 use crate::bugs::Bug;
@@ -33,8 +34,7 @@ pub(super) struct Displaced {
 impl Displaced {
     /// Remembers a header, unless an earlier one is known. Returns `false` at the limit.
     fn remember(&mut self, db: usize, header: &Record) -> bool {
-        let is_shared = |&(kind, _): &(Kind, u64)| kind != Kind::LargeString;
-        if let Some((_, id)) = header.collection().filter(is_shared)
+        if let Some((_, id)) = header.collection()
             && self.bytes < BYTES_MAX
         {
             self.headers.entry((db, id)).or_insert_with(|| {
@@ -55,7 +55,7 @@ impl Displaced {
             && let Some((id, _)) = split_element_key(entry.key())
         {
             self.has_met_unseen = true;
-            // The key of an element with a long name has the complement of the ID.
+            // The keys of long names and of a string's parts have the complement of the ID.
             let ids = [(db, id), (db, !id)].into_iter();
             self.contested.extend(ids.filter(|it| self.headers.contains_key(it)));
         }
@@ -63,11 +63,11 @@ impl Displaced {
 }
 
 impl Keyspace {
-    /// Notes that a command removes a header or shortens its life.
-    pub(super) fn displace(&mut self, db: usize, header: &Record) {
-        if self.remembers_headers() && is_doubtful(self, db, header) {
-            self.displaced.remember(db, header);
-        }
+    /// Notes that a command removes a header or shortens its life. Returns whether it may return.
+    pub(super) fn displace(&mut self, db: usize, header: &Record) -> bool {
+        self.remembers_headers()
+            && is_doubtful(self, db, header)
+            && self.displaced.remember(db, header)
     }
 
     /// Like [`displace`](Self::displace), for all headers of a database.
@@ -123,13 +123,16 @@ impl Keyspace {
         {
             return;
         }
-        if current.is_some_and(|it| it.version() > self.displaced.seen_versions[db]) {
+        let lacks_parts = header.metadata().kind == Kind::LargeString
+            && database.bodies.get(&id).is_none_or(Body::is_empty);
+        if lacks_parts || current.is_some_and(|it| it.version() > self.displaced.seen_versions[db])
+        {
             if same.is_none() {
                 tracing::warn!(
                     db,
                     key = %key.escape_ascii(),
-                    "a collection that this agent removed while it was alone has been replaced, \
-                     so the elements that other agents had added to it are not restored"
+                    "this agent removed a key while it was alone, and cannot restore the changes \
+                     that other agents had made to it"
                 );
             }
             return;

@@ -35,7 +35,7 @@ impl Keyspace {
             return false;
         }
         let is_inherited = self.databases[db].table.get(key).is_some_and(Record::is_inherited);
-        let restored = self.own_collection(db, key);
+        let restored = self.own_collection(db, key).filter(|it| it.0 != Kind::LargeString);
         let restored = restored.filter(|&(_, id)| is_inherited || self.is_restored(db, id));
         let Some((_, id)) = restored else { return false };
         let Some(old) = self.databases[db].remove(key) else { return false };

@@ -264,8 +264,11 @@ impl Keyspace {
         if old.deadline <= self.now {
             self.on_expiry(db, old, true);
         }
-        if let Some((_, id)) = old.collection() {
-            self.displace(db, old);
+        let Some((kind, id)) = old.collection() else { return };
+        if self.displace(db, old) && kind == Kind::LargeString {
+            // The parts that other agents have edited are of no use without the rest.
+            self.databases[db].mark_orphan(id, self.now);
+        } else {
             self.delete_orphan(db, id);
         }
     }

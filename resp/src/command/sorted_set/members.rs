@@ -91,7 +91,9 @@ pub(super) fn zscan(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (mut cursor, mut found) = (0, Vec::new());
     if let Some(set) = cx.keys.get::<SortedSet>(args[1])? {
         let options = ScanOptions::parse(&args[2..], false)?;
-        (cursor, found) = set.scan(options.cursor, options.count);
+        let (slot, mark) = cx.keys.resume_scan(args[1], options.cursor);
+        let (next, members) = set.scan(slot, options.count);
+        (cursor, found) = (if next == 0 { 0 } else { mark | next as u64 }, members);
         found.retain(|(member, _)| options.matches(member));
     }
     cx.reply.array(2);

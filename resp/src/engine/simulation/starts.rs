@@ -207,6 +207,33 @@ fn lone_starter_does_not_expire_flush_or_replace_unseen_elements() {
 }
 
 #[test]
+fn lone_starter_does_not_replace_a_large_string_that_was_edited_in_place() {
+    for command in ["SETBIT bits 2 1", "DEL bits"] {
+        let mut cluster =
+            Cluster::new(1, 1, Settings { has_seedless_founder: true, ..Settings::default() });
+        let (founder, other) = (cluster.agents()[0], cluster.start(1));
+        cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+        cluster.call(other, "SETBIT bits 9000000 1");
+        let snapshot = cluster.save(founder);
+        cluster.run_for(seconds(1));
+        cluster.call(other, "SETBIT bits 1 1");
+        cluster.crash(founder);
+        cluster.isolate(&[other]);
+        cluster.settings.snapshot = Some(snapshot.to_path_buf());
+        let founder = cluster.start(0);
+        cluster.run_until("both agents serve", |cluster| cluster.leaders().len() == 2);
+        cluster.call(founder, command);
+        cluster.heal();
+        cluster.run_for(seconds(20));
+        for agent in [founder, other] {
+            let bits =
+                cluster.pipeline(agent, &[1, 2, 9_000_000].map(|it| format!("GETBIT bits {it}")));
+            assert_eq!(bits, [1, 0, 1].map(Integer), "{command}");
+        }
+    }
+}
+
+#[test]
 fn lone_starter_keeps_the_keys_that_it_creates_after_a_flush() {
     let (mut cluster, [founder, other]) =
         restore_alone(&["SET old 1"], &["FLUSHDB"], Config::default());

@@ -101,11 +101,8 @@ impl SortedSet {
     /// Returns a copy without the members that have these ranks.
     pub(crate) fn without(&self, ranks: Range<usize>) -> Self {
         let kept = [0..ranks.start, ranks.end..self.len()].into_iter().filter(|it| !it.is_empty());
-        let mut kept = Vec::from_iter(kept.flat_map(|ranks| self.range(ranks)));
-        // A scan in progress would miss a member that moved to a later slot.
-        kept.sort_by_cached_key(|&(member, _)| self.index.as_ref()?.scores.get_index_of(member));
-        let mut copy = Self::default();
-        kept.into_iter().for_each(|(member, score)| _ = copy.insert(member, score));
+        let (kept, mut copy) = (kept.flat_map(|ranks| self.range(ranks)), Self::default());
+        kept.for_each(|(member, score)| _ = copy.insert(member, score));
         copy
     }
 
