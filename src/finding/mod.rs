@@ -1,11 +1,13 @@
 //! Findings: conditions that need an operator's attention, each with a stable code and a remedy.
 
+mod merge;
 mod refusals;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::merge::merge_namespaces;
 pub use self::refusals::LASTING;
 pub(crate) use self::refusals::Refusals;
 

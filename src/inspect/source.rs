@@ -119,7 +119,7 @@ impl Source {
         if self.shared.as_deref().is_some_and(Shared::has_failed) {
             findings.insert(0, loop_failed());
         }
-        findings
+        crate::finding::merge_namespaces(&findings)
     }
 
     /// Returns the present refusals that are normal for a moment, and faults if they last.

@@ -92,6 +92,7 @@ pub(super) fn build(source: &Source, Request { history }: Request) -> Summary {
     // Annotations are application code, so they run after the lock is released.
     let annotations = source.annotations().clone();
     annotations.iter().filter_map(Weak::upgrade).for_each(|annotate| annotate(&mut summary));
+    summary.findings = crate::finding::merge_namespaces(&summary.findings);
     summary.findings.sort_by_key(|finding| Reverse(finding.severity));
     summary.findings.truncate(FINDINGS_MAX);
     summary

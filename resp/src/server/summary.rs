@@ -1,5 +1,6 @@
 //! Describes the databases in a peer's summary as their clients see them, instead of as replicas.
 
+use weft::Finding;
 use weft::inspect::Summary;
 
 use crate::engine::Stats;
@@ -21,5 +22,15 @@ pub(super) fn annotate(summary: &mut Summary, stats: Stats, namespaces: &[String
         cache.evictions = database.evicted;
         cache.entries + cache.hits + cache.misses > 0
     });
-    summary.findings.extend(stats.findings);
+    let mut findings = stats.findings;
+    findings.retain(|own| !summary.findings.iter().any(|other| follows_from(own, other)));
+    summary.findings.extend(findings);
+}
+
+/// Returns whether `own` reports a difference in `resp-maxmemory` between the same two values that
+/// `other` reports for the replicas' limit, which is its default.
+fn follows_from(own: &Finding, other: &Finding) -> bool {
+    let words = Vec::from_iter(own.message.split('"'));
+    let ["resp-maxmemory is ", here, _, there, _] = words[..] else { return false };
+    other.message.contains(&format!(" limited to {here} bytes here but {there} "))
 }

@@ -20,12 +20,13 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
              region the same `carry` setting"
         )
     });
-    status.warnings.extend(mismatched.chain(admin.namespaces.warnings()));
+    status.findings = admin.mesh.inspector().local().findings;
+    let unsaved = status.findings.iter().filter(|it| it.code == "snapshot_failing");
+    status.warnings.extend(mismatched.chain(unsaved.map(|it| it.message.clone())));
     #[cfg(feature = "strong")]
     if let Some(problem) = admin.mesh.strong_metrics().and_then(|metrics| metrics.voter?.problem) {
         status.warnings.push(format!("this peer's voter: {problem}"));
     }
-    status.findings = admin.mesh.inspector().local().findings;
     status.snapshots = admin.namespaces.snapshots();
     status.gateway_broker = gateway.broker.map(Broker::from);
     status.sinks = admin.sinks();

@@ -3,6 +3,7 @@
 mod copying;
 mod data;
 mod failover;
+mod findings;
 mod limits;
 mod operation;
 mod restarts;
