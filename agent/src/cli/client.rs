@@ -376,8 +376,9 @@ fn token(args: &ClientArgs) -> Result<Option<BearerToken>, String> {
 }
 
 fn base_config() -> ureq::config::ConfigBuilder<ureq::typestate::AgentScope> {
+    let config = Agent::config_builder().user_agent(crate::http::COMMAND_USER_AGENT);
     // The agent is on this host or a nearby one, so web proxy settings do not apply.
-    Agent::config_builder().http_status_as_error(false).proxy(None).max_redirects(0)
+    config.http_status_as_error(false).proxy(None).max_redirects(0)
 }
 
 /// Rejects a response that has an error status or an unsupported schema version.

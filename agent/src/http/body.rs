@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use axum::Json;
 use axum::body::{Body, Bytes, HttpBody as _};
@@ -9,9 +10,9 @@ use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
 
+use super::disconnect::Requester;
 use super::error::ApiError;
 use super::limits::{BODY_BYTES_MAX, DISCARDED_BYTES_MAX, PUBLIC_BODY_BYTES_MAX, REQUEST_TIMEOUT};
-use super::serve::ClientSocket;
 
 /// Extracts a JSON body in any encoding that [`weft::text::decode`] accepts.
 pub(super) struct JsonBody<T>(pub(super) T);
@@ -23,6 +24,9 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
         let (head, body) = request.into_parts();
         let text = weft::text::decode(&read(body).await?)
             .map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))?;
+        if let Some(requester) = head.extensions.get::<Arc<Requester>>() {
+            requester.mark_received();
+        }
         super::json_lists::check(&text).map_err(ApiError::bad_request)?;
         let Json(value) = Json::from_request(Request::from_parts(head, text.into()), state).await?;
         Ok(Self(value))
@@ -37,9 +41,9 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for WriteBody<T> {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
-        let socket = request.extensions().get::<ClientSocket>().cloned();
+        let requester = request.extensions().get::<Arc<Requester>>().cloned();
         let JsonBody(value) = JsonBody::from_request(request, state).await?;
-        if socket.is_some_and(|socket| socket.is_closed()) {
+        if requester.is_some_and(|it| it.has_given_up()) {
             let message = "the client has closed the connection, so nothing was written";
             return Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, message));
         }

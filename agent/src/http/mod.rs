@@ -15,6 +15,7 @@ mod causal;
 mod commits;
 mod confirmation;
 mod consumers;
+mod disconnect;
 mod doctor;
 mod error;
 mod fleet;
@@ -43,6 +44,8 @@ mod tests;
 pub use self::browser_events::Subject;
 pub(crate) use self::browser_events::{EventStream, refusal};
 pub(crate) use self::commits::announce_commit;
+#[cfg(feature = "cli")]
+pub(crate) use self::disconnect::COMMAND_USER_AGENT;
 pub(crate) use self::error::abridge;
 #[cfg(feature = "cli")]
 pub(crate) use self::fuzz::request_target;

@@ -4,9 +4,8 @@
 //! out others, including health checks. A connection with an authenticated request in flight is
 //! never evicted.
 
-use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
 use axum::Router;
 use hyper::Request;
@@ -15,12 +14,12 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use rustix::io::Errno;
-use rustix::net::{RecvFlags, recv};
+use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tracing::{debug, warn};
 use weft::monotonic_nanos;
 
+use super::disconnect::{Handler, Pulse, Requester};
 use super::limits::{
     AUTHENTICATED_REQUESTS_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, HEADERS_MAX,
     READ_BUFFER_BYTES_MAX, SESSION_REQUESTS_MAX, WRITE_TIMEOUT,
@@ -54,20 +53,6 @@ impl Connection {
     }
 }
 
-/// The socket on which a request has arrived, attached to it as an extension.
-#[derive(Clone, Debug)]
-pub(super) struct ClientSocket(Weak<OwnedFd>);
-
-impl ClientSocket {
-    /// Returns whether the client has closed the connection. Call it after reading the body.
-    pub(super) fn is_closed(&self) -> bool {
-        self.0.upgrade().is_none_or(|socket| {
-            let peeked = recv(&socket, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT);
-            matches!(peeked, Ok((0, _)) | Err(Errno::CONNRESET))
-        })
-    }
-}
-
 /// Protects a connection from eviction until dropped.
 #[derive(Debug)]
 pub(super) struct BusyGuard(Arc<Connection>);
@@ -90,6 +75,8 @@ impl Drop for BusyGuard {
 pub(crate) async fn serve(listeners: Listeners, router: Router) {
     let socket = listeners.curl_option();
     let mut tasks = JoinSet::new();
+    let (pulse, beat) = Pulse::start();
+    tasks.spawn(beat);
     let mut connections: Vec<(Arc<Connection>, AbortHandle)> = Vec::new();
     loop {
         let (stream, trusted) = listeners.accept().await;
@@ -100,8 +87,9 @@ pub(crate) async fn serve(listeners: Listeners, router: Router) {
             evict_idle(&mut connections);
         }
         let connection = Connection::new(trusted, socket.clone());
-        let task = tasks.spawn(serve_connection(stream, Arc::clone(&connection), router.clone()));
-        connections.push((connection, task));
+        let served =
+            serve_connection(stream, Arc::clone(&connection), router.clone(), pulse.clone());
+        connections.push((connection, tasks.spawn(served)));
         // Yield, so that a flood of new connections cannot starve the existing ones.
         tokio::task::yield_now().await;
     }
@@ -119,16 +107,24 @@ fn evict_idle(connections: &mut Vec<(Arc<Connection>, AbortHandle)>) {
     }
 }
 
-async fn serve_connection(stream: Box<dyn Stream>, connection: Arc<Connection>, router: Router) {
+async fn serve_connection(
+    stream: Box<dyn Stream>,
+    connection: Arc<Connection>,
+    router: Router,
+    pulse: watch::Receiver<Pulse>,
+) {
     let router_service = TowerToHyperService::new(router);
     let socket = match stream.as_fd().try_clone_to_owned() {
         Ok(socket) => Arc::new(socket),
         Err(error) => return warn!(%error, "admin interface cannot serve a connection"),
     };
+    // A connection has one request in flight at a time.
+    let (sender, mut unfinished) = mpsc::channel(1);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&connection));
-        request.extensions_mut().insert(ClientSocket(Arc::downgrade(&socket)));
-        router_service.call(request)
+        let requester = Requester::new(&request, &socket, pulse.clone());
+        request.extensions_mut().insert(Arc::clone(&requester));
+        Handler { future: Box::pin(router_service.call(request)), requester }.run(sender.clone())
     });
     let result = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -141,5 +137,8 @@ async fn serve_connection(stream: Box<dyn Stream>, connection: Arc<Connection>, 
         .await;
     if let Err(error) = result {
         debug!(%error, "admin connection ended");
+    }
+    if let Ok(handler) = unfinished.try_recv() {
+        handler.finish().await;
     }
 }

@@ -8,6 +8,7 @@ mod brokers;
 mod caches;
 mod causal;
 mod client_errors;
+mod closed_connections;
 mod codecs;
 mod commands;
 mod control;

@@ -135,8 +135,9 @@ fn replicated_values() -> Vec<Operation> {
 
         /// Write a replicated value.
         ///
-        /// A key and a value are required. A write does not begin after its request has timed out
-        /// or its client has disconnected, but it may have begun just before.
+        /// A key and a value are required. A write does not begin after its request has timed out,
+        /// but it may have begun just before. If its client disconnects, it is withdrawn once it has
+        /// waited for about half a second.
         set_value: post("/v1/values/set")
             .body::<SetRequest>(r#"{"namespace": "carts", "key": "ann", "value": "3 apples"}"#)
             .confirms::<WriteResponse>()
