@@ -13,6 +13,8 @@ pub const DATABASES: usize = 16;
 
 const MIB: usize = 1024 * 1024;
 pub(crate) const REQUEST_BYTES_DEFAULT: usize = 32 * MIB;
+pub(crate) const OUTPUT_BYTES_DEFAULT: usize = 64 * MIB;
+pub(crate) const SCRIPT_MEMORY_BYTES_DEFAULT: usize = 64 * MIB;
 
 /// Settings of a server. Start from [`Config::default`] and change fields.
 #[derive(Clone, Debug)]
@@ -26,6 +28,9 @@ pub struct Config {
     /// which closes its connection. Defaults to 32 MiB.
     pub max_request_bytes: usize,
     /// The maximum size of one client's unsent replies and messages. Defaults to 64 MiB.
+    ///
+    /// Unless it is lowered, one reply may exceed it by the size of the stored data, up to half of
+    /// [`Config::max_buffer_bytes`].
     pub max_output_bytes: usize,
     /// The maximum size of all clients' input and output buffers together. Defaults to 512 MiB.
     pub max_buffer_bytes: usize,
@@ -53,6 +58,9 @@ pub struct Config {
     /// agent wait while a script runs. Defaults to one second.
     pub script_timeout: Duration,
     /// The maximum memory of the Lua interpreter. Defaults to 64 MiB.
+    ///
+    /// Unless it is lowered, the data that a script reads may exceed it by as much as a reply may
+    /// exceed [`Config::max_output_bytes`].
     pub script_memory_bytes: usize,
     /// Whether each database is strong. None is by default.
     ///
@@ -79,7 +87,7 @@ impl Default for Config {
             users: Users::default(),
             max_clients: 10_000,
             max_request_bytes: REQUEST_BYTES_DEFAULT,
-            max_output_bytes: 64 * MIB,
+            max_output_bytes: OUTPUT_BYTES_DEFAULT,
             max_buffer_bytes: 512 * MIB,
             max_tracked_keys: 1_000_000,
             max_memory: None,
@@ -89,7 +97,7 @@ impl Default for Config {
             regions_upgraded: false,
             keyspace_events: Events::default(),
             script_timeout: Duration::from_secs(1),
-            script_memory_bytes: 64 * MIB,
+            script_memory_bytes: SCRIPT_MEMORY_BYTES_DEFAULT,
             strong_databases: [false; DATABASES],
             slow_log_threshold: Some(Duration::from_millis(10)),
             slow_log_len: 128,
@@ -132,6 +140,14 @@ pub enum Eviction {
 }
 
 impl Eviction {
+    /// Returns the policy that evicts only the keys that both policies evict.
+    pub(crate) const fn within(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::AllKeysLru, _) | (_, Self::NoEviction) => other,
+            _ => self,
+        }
+    }
+
     fn name(self) -> &'static str {
         match self {
             Self::NoEviction => "noeviction",

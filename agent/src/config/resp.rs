@@ -134,6 +134,8 @@ settings! {
     max_request: usize = text_or(Config::default().max_request_bytes, size)
         => print_size(max_request);
     /// Size limit of one client's unsent replies and messages [default: 64MiB]
+    ///
+    /// Unless it is lowered, one reply may exceed it by the size of the stored data.
     MAX_OUTPUT = flag("resp-max-output", Text, "SIZE"),
     max_output: usize = text_or(Config::default().max_output_bytes, size) => print_size(max_output);
     /// Size limit of all clients' buffers together [default: 512MiB]

@@ -33,7 +33,10 @@ pub(crate) struct Effects {
     /// The IDs after which a blocked `XREAD` must read when it runs again.
     pub(crate) stream_ids: Vec<StreamId>,
     pub(crate) is_in_script: bool,
-    pub(crate) is_forwarded: bool,
+    /// Whether the replies go to an agent of an earlier release, which cannot fetch them in pieces.
+    pub(crate) needs_one_message: bool,
+    /// Set by the engine to the bytes by which the replies may exceed the output limit.
+    pub(crate) extra_output_bytes: usize,
     /// The commands that scripts have called.
     pub(crate) script_calls: Usages,
     /// Set by the engine if commands that need the leader must fail, to their error.
@@ -51,10 +54,10 @@ pub(crate) struct Effects {
 }
 
 impl Effects {
-    /// Returns the limit of the replies. Those for another agent must fit in one message.
+    /// Returns the limit of the replies.
     pub(crate) fn output_bytes_max(&self, config: &Config) -> usize {
         const FORWARDED_BYTES_MAX: usize = weft::extension::MESSAGE_BYTES_MAX - (1 << 20);
-        config.max_output_bytes.min(if self.is_forwarded {
+        (config.max_output_bytes + self.extra_output_bytes).min(if self.needs_one_message {
             FORWARDED_BYTES_MAX
         } else {
             usize::MAX

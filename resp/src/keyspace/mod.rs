@@ -21,6 +21,7 @@ mod hollow;
 #[cfg(feature = "strong")]
 mod image;
 mod journal;
+mod later_format;
 mod layout;
 mod memory;
 mod messages;
@@ -161,6 +162,8 @@ pub(crate) struct Keyspace {
     sweeps: usize,
     /// The memory limit and the eviction policy on which the agents agree, once they have compared.
     pub(crate) agreed_limit: Option<(usize, Eviction)>,
+    /// For each database, the keys that the regions which share it let this one evict.
+    pub(crate) allowed_eviction: [Eviction; DATABASES],
     pub(crate) retention: Retention,
     /// The keyspace events to publish.
     pub(crate) events: Events,
@@ -218,6 +221,7 @@ impl Keyspace {
             loaded_at: 0,
             sweeps: 0,
             agreed_limit: None,
+            allowed_eviction: [Eviction::AllKeysLru; DATABASES],
             retention: Retention::default(),
             events: Events::default(),
             counts_lookups: false,

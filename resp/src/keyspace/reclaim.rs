@@ -134,17 +134,14 @@ impl Keyspace {
     }
 
     fn eviction_candidate(&mut self, policy: Eviction) -> Option<(usize, Box<[u8]>)> {
-        let is_volatile_only = match policy {
-            Eviction::NoEviction => return None,
-            Eviction::AllKeysLru => false,
-            Eviction::VolatileLru => true,
-        };
-        let databases = self.databases.iter().enumerate();
-        let databases =
-            databases.filter(|(_, database)| !is_volatile_only || database.expiring > 0);
+        let can_evict: [_; DATABASES] = std::array::from_fn(|db| self.can_evict(db, policy));
+        let databases = self.databases.iter().enumerate().filter(|&(db, _)| can_evict[db]);
         let samples = databases.flat_map(|(db, database)| {
+            let is_volatile_only =
+                policy.within(self.allowed_eviction[db]) == Eviction::VolatileLru;
             let records = database.table.iter_from_random(&mut self.rng);
-            let records = records.filter(|record| !is_volatile_only || record.deadline != NEVER);
+            let records =
+                records.filter(move |record| !is_volatile_only || record.deadline != NEVER);
             records.take(EVICTION_SAMPLES).map(move |record| (db, record))
         });
         let (db, record) = samples.max_by_key(|(_, record)| record.idle_ms(self.now))?;
@@ -153,12 +150,15 @@ impl Keyspace {
 
     /// Returns whether the databases exceed `max_bytes`, and have no key that `policy` may evict.
     pub(crate) fn is_full(&self, max_bytes: usize, policy: Eviction) -> bool {
-        self.used_bytes() > max_bytes
-            && match policy {
-                Eviction::NoEviction => true,
-                Eviction::AllKeysLru => false,
-                Eviction::VolatileLru => self.databases.iter().all(|it| it.expiring == 0),
-            }
+        self.used_bytes() > max_bytes && !(0..DATABASES).any(|db| self.can_evict(db, policy))
+    }
+
+    fn can_evict(&self, db: usize, policy: Eviction) -> bool {
+        match policy.within(self.allowed_eviction[db]) {
+            Eviction::NoEviction => false,
+            Eviction::AllKeysLru => self.databases[db].table.len() > 0,
+            Eviction::VolatileLru => self.databases[db].expiring > 0,
+        }
     }
 
     /// Visits the next small part of each database, and deletes expired keys and orphaned elements.
