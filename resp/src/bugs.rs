@@ -69,6 +69,16 @@ pub(crate) enum Bug {
     ConfirmsSubscriptionsEarly,
     /// Does not pass the effect of `CONFIG SET` on to an agent that joins.
     WithholdsOverrides,
+    /// Adopts a `CONFIG SET` although its flag has changed since.
+    IgnoresChangedFlags,
+    /// Replies to `CLIENT LIST` once the first other agent has responded.
+    EndsSurveysEarly,
+    /// Lets an agent of release `fc357ba` lead although it cannot read all keys.
+    TrustsReleased,
+    /// Evicts keys that the policy of another region keeps.
+    IgnoresOtherRegions,
+    /// Fails a request at its deadline although its replies are arriving.
+    TimesOutTransfers,
     /// Reports a refusal as a finding before it has outlasted an election.
     ReportsBriefRefusals,
 }

@@ -16,11 +16,13 @@ use std::time::Duration;
 use weft::extension::{After, MemberId};
 use weft::{Finding, Severity};
 
+use super::overrides::Overrides;
+use super::regions::MemorySettings;
 use super::{Engine, admin};
 use crate::bugs::Bug;
 use crate::config::{Config, DATABASES, DatabaseSet, Eviction};
 use crate::keyspace::Packing;
-use crate::leader::{MAJORITY_WAIT, MINORITY_WAIT, Message};
+use crate::leader::{Flags, MAJORITY_WAIT, MINORITY_WAIT, Message};
 
 /// More than one write adds to the memory of an agent that is at its limit.
 const OVERSHOOT_BYTES: usize = 2 << 20;
@@ -31,6 +33,8 @@ pub(super) struct Agreement {
     pub(super) namespaces: Vec<String>,
     /// The settings of the other agents, including missing ones, by name.
     others: BTreeMap<String, Announced>,
+    /// The flags of those agents, unless their release does not announce them.
+    flags: BTreeMap<String, (MemberId, Flags)>,
     /// The agents whose databases are not all this agent's, with those that differ.
     foreign: BTreeMap<MemberId, DatabaseSet>,
     /// The agents of release `fc357ba`, including missing ones, by name.
@@ -57,9 +61,24 @@ struct Announced {
 
 impl Agreement {
     /// Applies a `CONFIG SET`, which all agents receive.
-    pub(super) fn configure(&mut self, settings: &[(String, String)]) {
-        self.floor.take_if(|_| settings.iter().any(|(name, _)| name == "maxmemory"));
-        self.others.values_mut().for_each(|other| admin::apply_shared(&mut other.config, settings));
+    pub(super) fn configure(&mut self, overrides: &Overrides) {
+        for (name, other) in &mut self.others {
+            let flags = self.flags.get(name).map(|(_, flags)| flags);
+            admin::apply_shared(&mut other.config, &overrides.settings_for(flags));
+        }
+    }
+
+    /// Notes that an operator has set the memory limit.
+    pub(super) const fn confirm_limit(&mut self) {
+        self.floor = None;
+    }
+
+    pub(super) fn all_flags(&self) -> impl Iterator<Item = (&String, &Flags)> {
+        self.flags.iter().map(|(name, (_, flags))| (name, flags))
+    }
+
+    pub(super) fn released_members(&self) -> impl Iterator<Item = MemberId> {
+        self.released.values().copied()
     }
 
     /// Returns the databases that are other namespaces on `member`.
@@ -70,12 +89,26 @@ impl Agreement {
 
 impl Engine {
     pub(super) fn announce_settings(&mut self, to: MemberId) {
+        if !Bug::PosesAsReleased.is(self.election.bug) {
+            self.send(to, &Message::Flags(self.overrides.flags.clone()), After::Nothing);
+        }
         let namespaces = self.agreement.namespaces.clone();
         if !namespaces.is_empty() {
             let mut settings = admin::shared_settings(&self.config);
             settings.extend(limits(&self.config).map(|(name, value)| (name.to_owned(), value)));
             self.send(to, &Message::Settings { namespaces, settings }, After::Nothing);
         }
+    }
+
+    pub(super) fn on_flags(&mut self, member: MemberId, flags: Flags) {
+        let Some(name) = self.election.name_of(member) else { return };
+        self.agreement.flags.insert(name.to_owned(), (member, flags));
+    }
+
+    /// Returns whether an agent runs a release after `03dc0ac3`.
+    pub(super) fn is_upgraded(&self, member: MemberId) -> bool {
+        let announced = self.election.name_of(member).and_then(|it| self.agreement.flags.get(it));
+        announced.is_some_and(|(announcer, _)| *announcer == member)
     }
 
     pub(super) fn on_settings(
@@ -87,12 +120,12 @@ impl Engine {
         let Some(name) = self.election.name_of(member) else { return };
         let mut config = Config::default();
         admin::apply_shared(&mut config, settings);
-        admin::apply_shared(&mut config, &self.overridden_settings());
         let value = |(name, _)| settings.iter().find(|it| it.0 == name).map(|it| it.1.clone());
         let limits = limits(&config).map(value);
         self.agreement
             .others
             .insert(name.to_owned(), Announced { member, namespaces, config, limits });
+        self.agreement.configure(&self.overrides);
         self.compare_settings();
     }
 
@@ -134,7 +167,8 @@ impl Engine {
         let name = self.agreement.released.keys().next()?;
         if self.keyspace.has_streams_or_large() {
             let message = format!(
-                "{name} runs an earlier release, which does not see Redis streams and large values"
+                "{name} runs an earlier release, which does not see Redis streams and large values, \
+                 so it refuses writes with -NOREPLICAS unless an upgraded agent leads"
             );
             let remedy = format!("upgrade {name}, or export and delete those keys");
             return Some(
@@ -157,6 +191,9 @@ impl Engine {
     /// Forgets the settings of agents that are neither present nor missing.
     pub(super) fn prune_settings(&mut self) {
         self.agreement.released.retain(|name, member| {
+            self.election.name_of(*member).is_some() || self.election.is_missing(name)
+        });
+        self.agreement.flags.retain(|name, (member, _)| {
             self.election.name_of(*member).is_some() || self.election.is_missing(name)
         });
         let count = self.agreement.others.len();
@@ -222,6 +259,8 @@ impl Engine {
         let policies = [Eviction::AllKeysLru, Eviction::VolatileLru, Eviction::NoEviction];
         let caution = |config: &Config| policies.iter().position(|&it| it == config.eviction);
         let policy = policies[upper_median(configs().filter_map(caution))];
+        let announced = if max_bytes == usize::MAX { 0 } else { max_bytes };
+        self.regions.settings = MemorySettings { max_bytes: announced, policy };
         let applies = *is_upgrading || others.is_empty() && policy != Eviction::NoEviction;
         let floor = floor.map(|(bytes, _)| bytes).filter(|&it| applies && it > max_bytes);
         let unconfirmed = floor.map(|_| unconfirmed_limit(&self.name, max_bytes));
@@ -247,8 +286,15 @@ impl Engine {
                 .chain(limits.filter(|(_, [here, there])| here != there));
             findings.extend(differences.map(|(setting, values)| (name.clone(), setting, values)));
         }
-        let findings = findings.into_iter().map(|(peer, setting, [here, there])| {
-            let message = format!("{setting} is {here} on {} but {there} on {peer}", self.name);
+        // One finding covers all the agents that have the same other value.
+        let mut causes = BTreeMap::new();
+        for (peer, setting, values) in findings {
+            causes.entry((setting, values)).and_modify(|(_, more)| *more += 1).or_insert((peer, 0));
+        }
+        let findings = causes.into_iter().map(|((setting, [here, there]), (peer, more))| {
+            let more = if more == 0 { String::new() } else { format!(" and {more} more") };
+            let message =
+                format!("{setting} is {here} on {} but {there} on {peer}{more}", self.name);
             let note = if setting == "resp-maxmemory" {
                 ", which defaults to --replicated-limit"
             } else {

@@ -10,7 +10,7 @@ use weft::extension::MemberId;
 use super::output::Output;
 use crate::acl::{DEFAULT_USER, Permissions};
 use crate::command::Block;
-use crate::leader::{Commands, Request};
+use crate::leader::{Commands, Outcome, Request};
 use crate::protocol::Parser;
 
 /// Identifies a connection. Its slot is reused after it closes, but its number is not.
@@ -109,6 +109,8 @@ pub(super) enum Activity {
     Parked(Box<Pending>),
     /// `WAIT` waits for other agents to confirm a `Sync`, whose number is set once it is sent.
     Syncing { wanted: usize, number: Option<u64>, deadline: Option<Duration> },
+    /// A `CLIENT` subcommand waits for the other agents.
+    Surveying,
     /// It is reading an RDB file.
     BackingUp,
 }
@@ -132,6 +134,38 @@ pub(super) struct Pending {
     /// When its latest attempt can no longer start, once it has been sent.
     pub(super) lapses_at: Option<Duration>,
     pub(super) deadline: Duration,
+    /// Its outcome, while the pieces of the replies arrive.
+    pub(super) arriving: Option<Box<Arriving>>,
+}
+
+/// An outcome whose replies arrive in [pieces](super::large_replies).
+#[derive(Debug, Default)]
+pub(super) struct Arriving {
+    pub(super) outcome: Outcome,
+    pub(super) since: Option<Duration>,
+    /// The bytes of the replies that are already in the client's output, and the bytes that they
+    /// take there, which include the head of a transaction's array.
+    pub(super) copied: usize,
+    pub(super) written: usize,
+    /// The pushes that wait for the end of the replies, up to the output limit.
+    pub(super) pushes: Vec<u8>,
+}
+
+impl Arriving {
+    /// Returns whether the client has a part of the replies, which nothing may interrupt.
+    pub(super) const fn has_begun(&self) -> bool {
+        self.written > 0
+    }
+
+    /// Corrects output that has the whole replies from offset `start`.
+    pub(super) fn finish(&self, output: &mut Vec<u8>, start: usize) {
+        output.drain(start..output.len().min(start + self.written));
+        output.extend_from_slice(&self.pushes);
+    }
+
+    const fn bytes(&self) -> usize {
+        self.outcome.replies.len() + self.pushes.len()
+    }
 }
 
 /// How far a connection is from closing.
@@ -206,7 +240,8 @@ impl Client {
     pub(super) fn buffered_bytes(&self) -> usize {
         let pending = match &self.activity {
             Activity::Requesting(pending) | Activity::Parked(pending) => {
-                pending.request.commands.bytes()
+                let replies = pending.arriving.as_deref().map_or(0, Arriving::bytes);
+                pending.request.commands.bytes() + replies
             }
             _ => 0,
         };
@@ -218,7 +253,6 @@ impl Client {
 }
 
 /// The open connections. Indexing with the ID of a closed one panics.
-#[derive(Default)]
 pub(super) struct Clients {
     slots: Vec<Option<Box<Client>>>,
     free: Vec<usize>,
@@ -226,6 +260,12 @@ pub(super) struct Clients {
 }
 
 impl Clients {
+    /// Starts the numbers at a point that `seed` selects, so that they are unique among agents with
+    /// high probability. They stay exact as the numbers of JavaScript and Lua.
+    pub(super) const fn new(seed: u64) -> Self {
+        Self { slots: Vec::new(), free: Vec::new(), last_number: (seed as u32 as u64) << 20 }
+    }
+
     pub(super) fn insert(
         &mut self,
         (addr, local_addr): (String, String),

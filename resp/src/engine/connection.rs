@@ -152,7 +152,8 @@ impl Engine {
         self.mark_ready(id);
         self.count_buffers(id);
         let client = &self.clients[id];
-        if client.output.len() > self.config.max_output_bytes {
+        let max = self.config.max_output_bytes;
+        if client.output.pushed > max || client.output.len() > max + self.extra_output_bytes_max() {
             tracing::warn!(client = client.addr, "closing a client that does not read its replies");
             self.close(id, Ending::Now);
         }
@@ -192,7 +193,15 @@ impl Engine {
     pub(super) fn push(&mut self, id: ClientId, write: impl FnOnce(&mut crate::protocol::Reply)) {
         if let Some(client) = self.clients.get_mut(id).filter(|client| client.ending != Ending::Now)
         {
+            let start = client.output.reply.bytes.len();
             write(&mut client.output.reply);
+            client.output.pushed += client.output.reply.bytes.len() - start;
+            if let Activity::Requesting(pending) = &mut client.activity
+                && let Some(arriving) = pending.arriving.as_mut().filter(|it| it.has_begun())
+            {
+                arriving.pushes.append(&mut client.output.reply.bytes.split_off(start));
+                client.output.pushed = client.output.pushed.max(arriving.pushes.len());
+            }
             self.settle(id);
             self.enforce_buffer_limit();
         }

@@ -261,6 +261,7 @@ impl Engine {
         let foreign_databases = self.agreement.foreign_databases(self.election.followed());
         let mut effects =
             Effects { write_refusal, foreign_databases, read_keys, ..Effects::default() };
+        effects.extra_output_bytes = self.extra_output_bytes;
         let permissions = client.permissions.as_ref().map(Rc::as_ref);
         let start = client.output.reply.bytes.len();
         self.keyspace.select(client.db);

@@ -67,9 +67,16 @@ impl Engine {
             Message::Modes { strong } => self.on_modes(from, Some(strong)),
             Message::Status { .. } => {
                 self.note_release(from);
+                self.write_bans.repeat();
                 self.on_modes(from, None);
             }
-            Message::Overrides(overrides) => self.on_overrides(overrides),
+            Message::Flags(flags) => self.on_flags(from, flags),
+            Message::Overrides(overrides) => self.on_undated_overrides(overrides),
+            Message::DatedOverrides(overrides) => self.on_overrides(overrides),
+            Message::NextPiece { id } => self.on_next_piece(from, id),
+            Message::Piece { id, bytes } => self.on_piece(from, id, &bytes),
+            Message::Survey { id, command } => self.on_survey(from, id, &command),
+            Message::Surveyed { id, tally } => self.on_surveyed(from, id, tally),
             Message::Reads(reads) => self.keyspace.apply_reads(&reads),
             Message::Subscribers { replaces, counts } => {
                 self.on_subscribers(from, replaces, counts)
@@ -83,6 +90,7 @@ impl Engine {
     fn forget_agent(&mut self, member: MemberId) {
         self.fail_requests_to(member);
         self.served.forget(member, None);
+        self.served.transfers.forget(member);
         self.served.caught_up.remove(&member);
         self.watches.remove_agent(member, None);
         self.syncs.forget(member);

@@ -8,6 +8,7 @@ use weft::extension::{After, MESSAGE_BYTES_MAX, MemberId};
 
 use super::Engine;
 use super::forward::REQUEST_TIMEOUT;
+use super::large_replies::Transfers;
 use super::transaction::aborted;
 use super::watch::Watcher;
 use crate::acl::Permissions;
@@ -39,6 +40,7 @@ pub(super) struct Served {
     /// and its request's ID.
     responses: VecDeque<(u64, MemberId, u64, Vec<u8>)>,
     queued_bytes: usize,
+    pub(super) transfers: Transfers,
     /// The agents for which a response has waited on other peers' writes, since the last of those
     /// reached the index. Further responses need only wait for this agent's own.
     pub(super) caught_up: BTreeSet<MemberId>,
@@ -63,7 +65,7 @@ impl Incoming {
 
 impl Served {
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.responses.is_empty()
+        self.waiting.is_empty() && self.responses.is_empty() && self.transfers.is_empty()
     }
 
     /// Turns the responses that depend on a batch after `completed` into refusals.
@@ -119,7 +121,7 @@ impl Engine {
         while let Some(deadline) = self.served.waiting.front().map(|next| next.deadline) {
             let has_lapsed = self.extension.now() >= deadline;
             let is_refused = has_lapsed || !self.election.is_chosen();
-            if !is_refused && !self.can_execute() {
+            if !is_refused && (!self.can_execute() || self.served.transfers.is_full()) {
                 break;
             }
             let Some(incoming) = self.served.waiting.pop_front() else { break };
@@ -133,7 +135,8 @@ impl Engine {
             if (0..own_ms - CLOCK_LEAD_MAX_MS).contains(&incoming.unix_ms) {
                 self.keyspace.borrow_time(incoming.unix_ms);
             }
-            let outcome = (!is_refused).then(|| self.execute(Some(from), request, false));
+            let mut outcome = (!is_refused).then(|| self.execute(Some(from), request, false));
+            outcome.iter_mut().for_each(|outcome| self.split_replies(from, id, outcome));
             self.keyspace.set_time(self.now, own_ms);
             self.announce_changes(None);
             let mut response = Message::Response { id, outcome }.encode();
@@ -201,6 +204,7 @@ impl Engine {
             self.agreement.foreign_databases(from.or_else(|| self.election.followed()));
         let mut effects =
             Effects { write_refusal, foreign_databases, has_room, read_keys, ..Effects::default() };
+        effects.extra_output_bytes = self.extra_output_bytes;
         self.run_request(from, request, &mut effects)
     }
 
@@ -214,7 +218,8 @@ impl Engine {
         let watcher = Watcher { agent: from, client: request.client };
         let mut outcome = Outcome::default();
         let mut reply = Reply::new(request.protocol);
-        effects.is_forwarded = from.is_some();
+        effects.needs_one_message = from.is_some_and(|it| !self.is_upgraded(it));
+        let is_from_released = self.agreement.released_members().any(|it| from == Some(it));
         self.keyspace.select(request.db);
         let is_atomic = request.transaction.is_some() && self.keyspace.open_savepoint();
         let mut ahead = request.commands.iter();
@@ -230,6 +235,8 @@ impl Engine {
             let start = reply.bytes.len();
             let result = if is(args[0], "watch") {
                 self.watches.add(watcher, &args[1..], &self.keyspace).map(|()| reply.ok())
+            } else if is_from_released && let Err(error) = self.check_readable(&args) {
+                Err(error)
             } else {
                 self.run_in_request(request, &args, (&mut reply, effects))
             };

@@ -102,6 +102,7 @@ impl Engine {
             queued: None,
             by_digest: None,
             sent: None,
+            arriving: None,
             deadline,
         })
     }
@@ -191,18 +192,27 @@ impl Engine {
         true
     }
 
+    /// Returns a request that still waits for an agent, and its client.
+    pub(super) fn sent_request(
+        &mut self,
+        to: MemberId,
+        request_id: u64,
+    ) -> Option<(ClientId, &mut Pending)> {
+        let id = *self.requests.sent.get(&request_id)?;
+        let Activity::Requesting(pending) = &mut self.clients[id].activity else { return None };
+        (pending.sent == Some((to, request_id))).then_some((id, pending))
+    }
+
     pub(super) fn on_response(
         &mut self,
         from: MemberId,
         request_id: u64,
-        outcome: Option<Outcome>,
+        mut outcome: Option<Outcome>,
     ) {
-        let Some(&id) = self.requests.sent.get(&request_id) else { return };
-        let is_addressee = |pending: &Pending| pending.sent == Some((from, request_id));
-        if !matches!(&self.clients[id].activity, Activity::Requesting(pending) if is_addressee(pending))
-        {
-            return;
+        if let Some(outcome) = outcome.take_if(|it| it.is_incomplete()) {
+            return self.fetch_piece(from, request_id, outcome);
         }
+        let Some((id, _)) = self.sent_request(from, request_id) else { return };
         let Some(mut pending) = self.abandon_request(id) else { return };
         if let Some(mut outcome) = outcome {
             self.refusals.unanswered = None;
@@ -270,6 +280,9 @@ impl Engine {
     pub(super) fn fail_request(&mut self, id: ClientId, error: &Error) {
         let Some(pending) = self.abandon_request(id) else { return };
         self.stop_blocking(id);
+        if pending.arriving.as_ref().is_some_and(|it| it.has_begun()) {
+            return self.close(id, Ending::Now);
+        }
         let replies = if pending.queued.is_some() { 1 } else { pending.request.commands.len() };
         if pending.queued.is_some() {
             self.unwatch(id);
@@ -303,6 +316,9 @@ impl Engine {
             None => client.output.reply.raw(&outcome.replies),
         }
         let client = &mut self.clients[id];
+        if let Some(arriving) = &pending.arriving {
+            arriving.finish(&mut client.output.reply.bytes, start);
+        }
         // Clearing the flag keeps the dispatcher from discarding the invalidations that follow.
         if take(&mut client.is_muted) {
             client.output.truncate(start);

@@ -12,10 +12,13 @@
 //! | `dispatch` | Decides where and when each command runs |
 //! | `forward` | A client's requests, until their outcomes arrive |
 //! | `execute` | Runs requests, and answers those of other agents |
+//! | `large_replies` | Replies beyond the output limit, and their transfer between agents |
 //! | `transaction`, `watch` | `MULTI`, `EXEC` and `WATCH` |
 //! | `scripting`, `blocking`, `pubsub`, `tracking`, `replicas` | The commands of those names |
 //! | `modes`, `strong` | Finds the requests to strong databases, and runs them |
 //! | `agreement`, `overrides` | The settings that must be equal on all agents, and their changes |
+//! | `regions`, `earlier_release` | Keep other regions and older agents from destroying keys |
+//! | `survey` | Runs `CLIENT` subcommands on all agents |
 //! | `monitor` | The time and number of calls of each command |
 //! | `refusals` | Reports lasting refusals as findings |
 //! | `backup` | Writes an RDB file to a client |
@@ -28,9 +31,11 @@ mod blocking;
 mod client;
 mod connection;
 mod dispatch;
+mod earlier_release;
 mod events;
 mod execute;
 mod forward;
+mod large_replies;
 mod modes;
 mod monitor;
 mod output;
@@ -38,12 +43,14 @@ mod overrides;
 mod pass;
 mod pubsub;
 mod refusals;
+mod regions;
 mod replicas;
 mod scripting;
 #[cfg(test)]
 mod simulation;
 #[cfg(feature = "strong")]
 mod strong;
+mod survey;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -70,6 +77,11 @@ use crate::script::Scripts;
 pub(crate) trait Host {
     /// Invalidates keys in the caches of a namespace, on all peers.
     fn invalidate(&self, namespace: &str, keys: &[&[u8]]) -> Result<(), String>;
+
+    /// Returns the name of this peer's region.
+    fn region(&self) -> String {
+        String::new()
+    }
 
     /// Returns whether this peer uses strong mode, but knows no leader of the group.
     fn lacks_strong_leader(&self) -> bool {
@@ -194,6 +206,8 @@ pub(crate) struct Engine {
     held: Vec<ClientId>,
     buffers: BufferPool,
     buffered_bytes: usize,
+    /// By how much a reply may exceed the output limit in this pass: at most the size of the data.
+    extra_output_bytes: usize,
 
     progress: pass::Progress,
     requests: forward::Requests,
@@ -206,6 +220,9 @@ pub(crate) struct Engine {
     modes: modes::Modes,
     agreement: agreement::Agreement,
     overrides: overrides::Overrides,
+    regions: regions::Regions,
+    write_bans: earlier_release::WriteBans,
+    surveys: survey::Surveys,
     monitor: monitor::Monitor,
     refusals: refusals::Refusals,
     fragments: Fragments,
@@ -217,7 +234,7 @@ pub(crate) struct Engine {
 
 impl Engine {
     /// Creates an engine that is loading. `seed` must differ between agents and restarts, because
-    /// it determines the IDs of collections.
+    /// it determines the IDs of collections and clients.
     pub(crate) fn new(
         config: Config,
         name: String,
@@ -236,6 +253,7 @@ impl Engine {
             modes: modes::Modes::new(config.strong_databases),
             #[cfg(feature = "strong")]
             strong: strong::Strong::default(),
+            overrides: overrides::Overrides::new(&config),
             config,
             name,
             extension,
@@ -245,12 +263,13 @@ impl Engine {
             started_at: now,
             counters: Stats::default(),
             stats_at_reset: Stats::default(),
-            clients: Clients::default(),
+            clients: Clients::new(seed),
             ready: Vec::new(),
             runnable: Vec::new(),
             held: Vec::new(),
             buffers: BufferPool::default(),
             buffered_bytes: 0,
+            extra_output_bytes: 0,
             progress: pass::Progress::default(),
             requests: forward::Requests::default(),
             served: execute::Served::default(),
@@ -260,7 +279,9 @@ impl Engine {
             tracked: tracking::TrackedKeys::default(),
             syncs: replicas::Syncs::default(),
             agreement: agreement::Agreement::default(),
-            overrides: overrides::Overrides::new(),
+            regions: regions::Regions::default(),
+            write_bans: earlier_release::WriteBans::default(),
+            surveys: survey::Surveys::default(),
             monitor: monitor::Monitor::default(),
             refusals: refusals::Refusals::default(),
             fragments: Fragments::default(),
@@ -293,6 +314,8 @@ impl Engine {
                 .agreement
                 .findings
                 .iter()
+                .chain(&self.regions.findings)
+                .chain(&self.overrides.findings)
                 .chain(self.lasting_refusals())
                 .cloned()
                 .chain(self.keyspace.fallback_finding())

@@ -13,6 +13,8 @@ pub(super) struct Output {
     pub(super) reply: Reply,
     /// The number of bytes at the front that have been sent.
     sent: usize,
+    /// An upper bound on the unsent bytes that are not replies to commands.
+    pub(super) pushed: usize,
     /// Batch numbers in rising order, each with the offset from which output waits for that batch.
     holds: SmallVec<[(u64, usize); 2]>,
 }
@@ -54,6 +56,7 @@ impl Output {
     /// Discards `count` bytes that have been sent.
     pub(super) fn advance(&mut self, count: usize, pool: &mut BufferPool) {
         self.sent += count;
+        self.pushed = self.pushed.min(self.len());
         if self.sent >= self.len() {
             self.reply.bytes.drain(..self.sent);
             self.holds.iter_mut().for_each(|(_, start)| *start -= self.sent);

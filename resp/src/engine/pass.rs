@@ -126,12 +126,16 @@ impl Engine {
         }
 
         self.update_standing(&mut update);
+        if update.spans_regions {
+            self.observe_regions(&update.changes);
+        }
         self.keyspace.set_seen_versions(|db| self.extension.provisional_version(db));
         self.apply_changes(update.changes, update.is_lagged);
         if self.is_current() {
             self.keyspace.restore_displaced();
             self.announce_changes(None);
         }
+        self.extra_output_bytes = self.keyspace.used_bytes().min(self.extra_output_bytes_max());
         if self.is_current() && take(&mut self.agreement.is_inheriting) {
             self.inherit_data();
         }
@@ -163,6 +167,7 @@ impl Engine {
             self.extension.write(self.keyspace.take_journal());
         }
         self.step_draining();
+        self.restrain_released_agents();
         self.step_election();
         self.step_leaving();
         self.step_census();
@@ -345,7 +350,8 @@ impl Engine {
         let inherited = wait_if(update.is_provisional, MINORITY_WAIT);
         // A lone starter has just copied the data of others, perhaps in another region.
         let is_shared = self.election.members().next().is_some();
-        let only_copies = !is_shared && self.progress.submitted == 0 && !update.changes.is_empty();
+        let has_written = self.progress.submitted > self.regions.batches;
+        let only_copies = !is_shared && !has_written && !update.changes.is_empty();
         self.agreement.is_inheriting |=
             only_copies || inherited < self.keyspace.retention.inherited;
         let awaits_entries = update.is_recovering || update.spans_regions;
@@ -412,11 +418,17 @@ impl Engine {
             subscribers.into_iter().for_each(|id| self.close(id, Ending::AfterReply));
         }
         for db in 0..DATABASES {
-            self.keyspace.reload(db, |visit| self.extension.scan(db, visit));
+            self.keyspace.reload(db, |visit| {
+                self.extension.scan(db, |entry, deadline| {
+                    self.regions.observe(db, &entry, deadline);
+                    visit(entry, deadline);
+                });
+            });
             self.announce_changes(None);
         }
         self.agreement.is_inheriting |= !self.progress.is_loaded;
         self.progress.is_loaded = true;
+        self.compare_regions();
     }
 
     fn complete_batch(&mut self) {
@@ -508,7 +520,9 @@ impl Engine {
         }
         self.monitor.sample(self.now, self.counters.commands, self.keyspace.used_bytes());
         self.fragments.prune(self.now);
+        self.served.transfers.prune(self.now);
         self.prune_settings();
+        self.compare_regions();
         self.observe_refusals();
         if self.election.is_chosen() && self.is_outvoted() {
             self.election.step_back();
@@ -525,6 +539,7 @@ impl Engine {
             }
             self.keyspace.publish_missed_expiries();
             self.keyspace.sweep();
+            self.renew_notices();
             self.announce_changes(None);
         }
         if self.can_execute() || self.election.followed_name().is_some() {
@@ -540,6 +555,7 @@ impl Engine {
         loop {
             self.wake_blocked();
             self.step_syncs();
+            self.step_surveys();
             #[cfg(feature = "strong")]
             self.step_strong();
             if self.runnable.is_empty() {

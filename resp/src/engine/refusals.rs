@@ -10,7 +10,7 @@ use weft::inspect::LASTING;
 use super::Engine;
 use crate::bugs::Bug;
 use crate::command::{Refusal, memory_limit};
-use crate::config::DATABASES;
+use crate::config::{DATABASES, Eviction};
 
 /// A condition that returns within this time has not ended. Expiry, for example, lets a few writes
 /// into a full database.
@@ -68,6 +68,12 @@ impl Engine {
             Refusal::Full => {
                 let (max, policy) = memory_limit(&self.keyspace, config)?;
                 self.keyspace.is_full(max, policy).then_some(())?;
+                let policy =
+                    match self.keyspace.allowed_eviction.into_iter().fold(policy, Eviction::within)
+                    {
+                        shared if shared == policy => policy.to_string(),
+                        shared => format!("{shared} of another region"),
+                    };
                 let text = format!(
                     "Redis writes get -OOM: the databases are full at {max} bytes, and the policy \
                      {policy} can evict nothing; delete keys, raise --resp-maxmemory or change \

@@ -48,7 +48,7 @@ impl Fleet {
             engine
         };
         let engines = (0..agents).map(start).collect();
-        let mut fleet = Self { engines, sim, next_port: 1_000 };
+        let mut fleet = Self::of(sim, engines);
         fleet.run_until(|fleet| {
             let stats: Vec<_> = fleet.engines.iter().map(Engine::stats).collect();
             stats.iter().all(|own| {
@@ -56,6 +56,10 @@ impl Fleet {
             })
         });
         fleet
+    }
+
+    pub(super) const fn of(sim: Sim, engines: Vec<Engine>) -> Self {
+        Self { engines, sim, next_port: 1_000 }
     }
 
     pub(super) fn single() -> Self {

@@ -59,6 +59,68 @@ pub(crate) enum Message {
     Subscribers { replaces: bool, counts: Vec<SubscriberCount> },
     /// Acknowledges `Subscribers`.
     SubscribersCounted,
+    /// Precedes the sender's first status and its `Settings`, and shows that it knows the variants
+    /// below. Release `03dc0ac3` does not.
+    Flags(Flags),
+    /// The overrides by parameter. Precedes `Overrides`, which then changes nothing.
+    DatedOverrides(BTreeMap<String, Override>),
+    /// Asks for more of a `Response` whose replies are shorter than their lengths.
+    NextPiece { id: u64 },
+    /// The next bytes of those replies.
+    Piece {
+        id: u64,
+        #[serde(with = "serde_bytes")]
+        bytes: Vec<u8>,
+    },
+    /// Asks the receiver to run a `CLIENT` subcommand on its own connections.
+    Survey { id: u64, command: Commands },
+    /// The result of a `Survey`.
+    Surveyed { id: u64, tally: Tally },
+}
+
+/// The shared `CONFIG` parameters with which an agent has started.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Flags {
+    pub(crate) values: BTreeMap<String, String>,
+    /// For each flag that was changed after an override, the version of that override.
+    pub(crate) superseded: BTreeMap<String, i64>,
+}
+
+impl Flags {
+    pub(crate) fn supersede(&self, parameter: &str, other: &Override) -> bool {
+        self.superseded.get(parameter).is_some_and(|&version| version >= other.version)
+    }
+}
+
+/// The effect of `CONFIG SET` on one parameter.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Override {
+    /// A Unix time in milliseconds, or higher.
+    pub(crate) version: i64,
+    pub(crate) value: String,
+    /// The time since the command, which unlike the version depends on no wall clock.
+    pub(crate) age: Duration,
+    /// The flag that each agent had then, by the agent's name.
+    pub(crate) replaced: BTreeMap<String, String>,
+}
+
+impl Override {
+    /// Returns whether the agent had this flag then, or any agent had if its name is new.
+    pub(crate) fn has_replaced(&self, agent: &str, flag: &str) -> bool {
+        match self.replaced.get(agent) {
+            Some(own) => own == flag,
+            None => self.replaced.values().any(|other| other == flag),
+        }
+    }
+}
+
+/// The result of a `CLIENT` subcommand on one or more agents.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Tally {
+    /// The number of connections that it has affected.
+    Count(u32),
+    Lines(String),
+    TooLong,
 }
 
 /// A sort of subscription, a channel or pattern, and the number of its subscribers.
@@ -66,7 +128,7 @@ pub(crate) type SubscriberCount = (usize, Vec<u8>, u32);
 
 impl Message {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let bytes = postcard::to_extend(self, vec![VERSION]).and_then(|bytes| match self {
+        let bytes = postcard::to_allocvec(&(VERSION, self)).and_then(|bytes| match self {
             Self::Response { outcome: Some(Outcome { details, .. }), .. }
                 if *details != Details::default() =>
             {
@@ -137,6 +199,11 @@ pub(crate) struct Details {
 }
 
 impl Outcome {
+    /// Returns whether some of the replies are still on the leader.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.replies.len() < self.lengths.iter().copied().fold(0, usize::saturating_add)
+    }
+
     /// Iterates over the reply to each command.
     pub(crate) fn replies(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.replies[..];
@@ -206,6 +273,9 @@ mod tests {
         let (namespaces, settings) = (vec!["n".to_owned()], vec![("k".to_owned(), "v".to_owned())]);
         let details = Details { times: vec![None, Some(now)], ..Details::default() };
         let timed = Some(Outcome { details, ..Outcome::default() });
+        let values = BTreeMap::from_iter(settings.clone());
+        let dated = Override { version: 1, value: "w".into(), age: now, replaced: values.clone() };
+        let flags = Flags { values, superseded: [("k".into(), 1)].into() };
         let vectors = [
             (Message::Status { rank: Some(3) }, "01000103"),
             (Message::Prepare { epoch: 4 }, "010104"),
@@ -229,6 +299,17 @@ mod tests {
                 "0111010102010703",
             ),
             (Message::SubscribersCounted, "0112"),
+            (Message::Flags(flags), "011301016b017601016b02"),
+            (
+                Message::DatedOverrides([("k".into(), dated)].into()),
+                "011401016b020177070801016b0176",
+            ),
+            (Message::NextPiece { id: 9 }, "011509"),
+            (Message::Piece { id: 9, bytes: vec![7] }, "0116090107"),
+            (Message::Survey { id: 9, command: Commands::one(&[b"k"]) }, "011709016b01010101"),
+            (Message::Surveyed { id: 9, tally: Tally::Count(3) }, "0118090003"),
+            (Message::Surveyed { id: 9, tally: Tally::Lines("k".into()) }, "01180901016b"),
+            (Message::Surveyed { id: 9, tally: Tally::TooLong }, "01180902"),
         ];
         for (message, expected) in vectors {
             let bytes = message.encode();

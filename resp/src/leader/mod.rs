@@ -11,6 +11,8 @@ mod vacancies;
 
 pub(crate) use self::clock::RemoteClock;
 pub(crate) use self::election::{Conditions, Election};
-pub(crate) use self::message::{Commands, Message, Outcome, Request, SubscriberCount};
+pub(crate) use self::message::{
+    Commands, Flags, Message, Outcome, Override, Request, SubscriberCount, Tally,
+};
 pub(crate) use self::missing::{MAJORITY_WAIT, MINORITY_WAIT};
 pub(crate) use self::vacancies::Vacancies;

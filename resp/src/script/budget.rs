@@ -10,6 +10,7 @@ use std::time::Duration;
 use mlua::{Error, Result};
 
 use crate::command::WorkClock;
+use crate::config::SCRIPT_MEMORY_BYTES_DEFAULT;
 
 /// The deepest nesting of tables in a reply or an encoded document. It bounds native recursion.
 pub(super) const DEPTH_MAX: usize = 128;
@@ -22,6 +23,8 @@ pub(super) struct Budget {
     pub(super) memory_bytes: usize,
     pub(super) clock: RefCell<WorkClock>,
     steps: Cell<usize>,
+    /// The size of the replies to the script's commands so far.
+    read_bytes: Cell<usize>,
     /// The error reply of a script that must not continue.
     abort: RefCell<Option<String>>,
     has_met_limit: Cell<bool>,
@@ -34,6 +37,7 @@ impl Budget {
             memory_bytes,
             clock: WorkClock::start(timeout).into(),
             steps: 0.into(),
+            read_bytes: 0.into(),
             abort: None.into(),
             has_met_limit: false.into(),
         }
@@ -44,6 +48,21 @@ impl Budget {
         self.clock.replace(clock.unwrap_or_else(|| WorkClock::start(self.timeout)));
         self.abort.take();
         self.has_met_limit.set(false);
+        self.read_bytes.set(0);
+    }
+
+    /// Accounts for a command's reply, and returns the limit of Lua's heap. Unless the limit was
+    /// lowered, up to `exempt_bytes` of replies do not count, so a script can return stored data.
+    pub(super) fn admit_reply(&self, len: usize, exempt_bytes: usize) -> usize {
+        if self.memory_bytes >= SCRIPT_MEMORY_BYTES_DEFAULT {
+            self.read_bytes.set(exempt_bytes.min(self.read_bytes.get() + len));
+        }
+        self.heap_bytes_max()
+    }
+
+    /// Never returns zero, which to Lua means no limit.
+    pub(super) fn heap_bytes_max(&self) -> usize {
+        self.memory_bytes.saturating_add(self.read_bytes.get()).max(1)
     }
 
     /// Ends the script with an error reply. All further checks fail, so it cannot catch the error.
@@ -102,7 +121,7 @@ impl Budget {
 
     /// Checks the size of a buffer outside Lua's heap.
     pub(super) fn check_len(&self, len: usize) -> Result<()> {
-        if len > self.memory_bytes {
+        if len > self.heap_bytes_max() {
             return Err(self.abort_for_memory());
         }
         Ok(())

@@ -70,13 +70,13 @@ impl Interpreter {
         let (globals, environment, protected_call) = sandbox.call(())?;
         let compiled = lua.create_table()?;
 
-        // Coroutines inherit a global hook. A limit of zero would mean no limit.
+        // Coroutines inherit a global hook.
         let hook_budget = Rc::clone(&budget);
         lua.set_global_hook(
             HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK),
             move |_, _| hook_budget.check_time().map(|()| VmState::Continue),
         )?;
-        lua.set_memory_limit(memory_bytes.max(1))?;
+        lua.set_memory_limit(budget.heap_bytes_max())?;
         Ok(Self { globals, environment, redis, compiled, protected_call, error_line, budget, lua })
     }
 
@@ -139,6 +139,7 @@ impl Interpreter {
     fn call(&self, cx: &mut Context<'_>, script: &Invocation<'_>) -> mlua::Result<(bool, Value)> {
         // A transaction can consist of scripts that are too short to reach the hook.
         self.budget.check_time()?;
+        self.lua.set_memory_limit(self.budget.heap_bytes_max())?;
         let function = self.function(script.sha, script.body)?;
         for (name, strings) in [("KEYS", script.keys), ("ARGV", script.arguments)] {
             let table = self.lua.create_table_with_capacity(strings.len(), 0)?;

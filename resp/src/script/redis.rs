@@ -84,6 +84,8 @@ impl Caller<'_, '_> {
             .and_then(|()| command::execute(&mut cx.with_reply(&mut reply), spec, &args));
         let usage = Usage::call((cx.clock)().saturating_sub(started_at), result.is_err());
         cx.effects.script_calls.entry(spec.name).or_default().add(usage);
+        let exempt_bytes = cx.effects.extra_output_bytes;
+        lua.set_memory_limit(self.budget.admit_reply(reply.bytes.len(), exempt_bytes))?;
         match result {
             Ok(()) => convert::read_reply(lua, self.budget, &mut reply.bytes.as_slice()),
             Err(error) if error.is_limit() => Err(self.budget.abort(error.text())),

@@ -196,6 +196,10 @@ impl fmt::Debug for Server {
 }
 
 impl Host for Mesh {
+    fn region(&self) -> String {
+        self.status().region
+    }
+
     #[cfg(feature = "strong")]
     fn lacks_strong_leader(&self) -> bool {
         self.strong_metrics().is_none_or(|metrics| !metrics.has_leader)

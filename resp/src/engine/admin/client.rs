@@ -28,10 +28,10 @@ pub(super) static CLIENT: Container = Container {
         Subcommand::new("client|info", 2, CONNECTION, client_list::info)
             .help("", "Describe this connection."),
         Subcommand::new("client|list", -2, PRIVILEGED, client_list::list)
-            .help("[TYPE <type> | ID <id> ...]", "Describe this agent's connections."),
+            .help("[TYPE <type> | ID <id> ...]", "Describe the connections of all agents."),
         Subcommand::new("client|kill", -3, PRIVILEGED, client_list::kill).help(
             "<address> | (ID|ADDR|LADDR|USER|TYPE|MAXAGE|SKIPME <value>) ...",
-            "Close this agent's connections that match every filter.",
+            "Close the connections that match every filter; without ID, only this agent's.",
         ),
         Subcommand::new("client|unblock", -3, PRIVILEGED, client_list::unblock)
             .help("<id> [TIMEOUT|ERROR]", "End a connection's blocking command."),

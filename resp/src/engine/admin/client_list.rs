@@ -8,6 +8,7 @@ use crate::command::args::{integer, is};
 use crate::command::{Error, excerpt};
 use crate::engine::Engine;
 use crate::engine::client::{Activity, Client, ClientId, Ending, TrackingMode};
+use crate::leader::Tally;
 use crate::protocol::{Protocol, parse_i64};
 
 /// A condition on a connection.
@@ -58,6 +59,29 @@ pub(super) fn info(engine: &mut Engine, id: ClientId, _: &[&[u8]]) -> Result<(),
 }
 
 pub(super) fn list(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
+    let lines = lines(engine, args)?;
+    engine.survey(id, args, Tally::Lines(lines));
+    Ok(())
+}
+
+/// Runs a subcommand for a client of another agent, which has checked its permissions.
+pub(in crate::engine) fn answer_survey(engine: &mut Engine, args: &[&[u8]]) -> Option<Tally> {
+    match args {
+        [_, name, ..] if is(name, "list") => {
+            let field = format!(" weft-agent={}\n", engine.name.replace([' ', '='], "_"));
+            Some(Tally::Lines(lines(engine, args).ok()?.replace('\n', &field)))
+        }
+        [_, name, filters @ ..] if is(name, "kill") => {
+            let target = *select(engine, &parse_kill_filters(engine, filters).ok()?.0).first()?;
+            engine.close(target, Ending::Now);
+            Some(Tally::Count(1))
+        }
+        [_, name, _, ..] if is(name, "unblock") => unblock_here(engine, args).ok(),
+        _ => None,
+    }
+}
+
+fn lines(engine: &Engine, args: &[&[u8]]) -> Result<String, Error> {
     let filter = match &args[2..] {
         [] => None,
         [option, name] if is(option, "type") => Some(Filter::of_type(name)?),
@@ -70,10 +94,7 @@ pub(super) fn list(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<
         _ => return Err(Error::SYNTAX),
     };
     let ids = select(engine, filter.as_slice());
-    let text: String =
-        ids.into_iter().map(|id| describe(&engine.clients[id], engine.now)).collect();
-    engine.clients[id].output.reply.verbatim(&text);
-    Ok(())
+    Ok(ids.into_iter().map(|id| describe(&engine.clients[id], engine.now)).collect())
 }
 
 pub(super) fn kill(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
@@ -82,6 +103,11 @@ pub(super) fn kill(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<
         _ => parse_kill_filters(engine, &args[2..])?,
     };
     let mut ids = select(engine, &filters);
+    // Only an ID is unique among agents. The clients of each have the same loopback addresses.
+    if ids.is_empty() && filters.iter().any(|filter| matches!(filter, Filter::Ids(_))) {
+        engine.survey(id, args, Tally::Count(0));
+        return Ok(());
+    }
     ids.retain(|&other| other != id || !skips_caller);
     let reply = &mut engine.clients[id].output.reply;
     match args[2..] {
@@ -96,6 +122,12 @@ pub(super) fn kill(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<
 }
 
 pub(super) fn unblock(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
+    let tally = unblock_here(engine, args)?;
+    engine.survey(id, args, tally);
+    Ok(())
+}
+
+fn unblock_here(engine: &mut Engine, args: &[&[u8]]) -> Result<Tally, Error> {
     let error = match args[3..] {
         [] => None,
         [reason] if is(reason, "timeout") => None,
@@ -109,8 +141,7 @@ pub(super) fn unblock(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Resu
     let was_blocked = select(engine, &[target]).first().is_some_and(|&target| {
         engine.unblock(target, error.as_ref()) || engine.interrupt_wait(target, error.as_ref())
     });
-    engine.clients[id].output.reply.integer(was_blocked);
-    Ok(())
+    Ok(Tally::Count(was_blocked.into()))
 }
 
 /// Returns the filters of `CLIENT KILL`, and whether the caller is spared.

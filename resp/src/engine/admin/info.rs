@@ -106,8 +106,7 @@ fn server(report: &mut Report<'_>) {
     report.field("server_time_usec", engine.keyspace.now_ms().saturating_mul(1_000));
     report.field("uptime_in_seconds", uptime);
     report.field("uptime_in_days", uptime / 86_400);
-    report
-        .field("weft_config_overrides", Vec::from_iter(engine.overrides.keys().cloned()).join(" "));
+    report.field("weft_config_overrides", engine.overrides.names().join(" "));
 }
 
 fn clients(report: &mut Report<'_>) {

@@ -23,6 +23,7 @@ mod slow_log;
 mod tests;
 mod users;
 
+pub(super) use self::client_list::answer_survey;
 use self::container::Container;
 pub(super) use self::settings::{apply_shared, differences, shared_name, shared_settings};
 pub(super) use self::users::warn_of_unknown_commands;

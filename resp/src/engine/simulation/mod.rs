@@ -18,26 +18,33 @@
 //! | `large`, `streams` | Values that take several entries, and streams across agents |
 //! | `edits` | Edits that avoid rewriting their key, through restarts and partitions |
 //! | `one_server` | Subscribers, reads, events, settings and statistics on any agent |
+//! | `client_list`, `changed_flags`, `large_replies` | The same for connections, flags and replies |
+//! | `earlier_release`, `regions` | An older agent or another region destroys no data |
 //! | `strong` | Strong databases: their commands, limits and behaviour under faults |
 //!
 //! A failure names its seed. To repeat it, run `TEST_SEEDS=17..18 scripts/test.sh resp TEST`.
 
 mod atomic;
+mod changed_flags;
 mod checkers;
+mod client_list;
 mod cluster;
 mod consumers;
 mod crashes;
 mod edits;
+mod earlier_release;
 mod guarantees;
 mod history;
 mod injected_bugs;
 mod large;
+mod large_replies;
 mod mass_failure;
 mod one_server;
 mod order;
 mod outages;
 mod races;
 mod refusals;
+mod regions;
 mod run;
 mod scenarios;
 mod starts;

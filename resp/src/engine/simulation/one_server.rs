@@ -9,7 +9,7 @@ use crate::config::Eviction;
 
 /// Asserts that a property holds, but not with a bug.
 #[track_caller]
-fn check(property: impl Fn(Settings) -> bool, bug: Bug) {
+pub(super) fn check(property: impl Fn(Settings) -> bool, bug: Bug) {
     assert!(property(Settings::default()), "the property does not hold");
     assert!(!property(Settings { bug: Some(bug), ..Settings::default() }), "{bug:?} is not caught");
 }

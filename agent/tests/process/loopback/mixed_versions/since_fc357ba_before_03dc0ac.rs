@@ -5,7 +5,7 @@ use weft_test_support::ports;
 use super::{released, spec};
 use crate::agents::Agent;
 use crate::loopback::resp::{connect, query, run, wait_for_leader};
-use crate::support::WEFT;
+use crate::support::{TIMEOUT, WEFT};
 
 #[test]
 #[ignore = "needs a build of the released version; run scripts/compat.sh"]
@@ -33,4 +33,28 @@ fn streams_and_large_values_are_refused_in_the_name_of_the_released_agent() {
         }
         assert_eq!(run::<u32>(&mut client, "DBSIZE"), 0);
     }
+}
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn joining_released_agent_cannot_overwrite_a_stream() {
+    let flags = ["--resp=127.0.0.1:0", "--failure-detector=wan"];
+    let mut agents = vec![Agent::start(spec(WEFT, "new", &flags))];
+    wait_for_leader(&agents);
+    run::<()>(&mut connect(&agents[0]), "XADD stream * field value");
+    agents.push(Agent::start(spec(&released(), "old", &flags).with("--seed", agents[0].mesh())));
+    wait_for_leader(&agents);
+    let mut client = connect(&agents[1]);
+    let mut refusal = || query::<()>(&mut client, "SET stream x").unwrap_err().to_string();
+    assert!(refusal().contains("the agent old runs an earlier release"));
+    agents.remove(0).terminate(TIMEOUT);
+    wait_for_leader(&agents);
+    assert!(refusal().contains("NOREPLICAS"));
+
+    agents.push(Agent::start(spec(WEFT, "new", &flags).with("--seed", agents[0].mesh())));
+    weft_test_support::wait_until("the upgraded agent leads", TIMEOUT, || {
+        wait_for_leader(&agents) == 1
+    });
+    assert_eq!(run::<u32>(&mut connect(&agents[1]), "XLEN stream"), 1);
+    assert_eq!(run::<u32>(&mut client, "INCR counter"), 1);
 }
