@@ -4,7 +4,7 @@
 //! While there are such keys:
 //!
 //! - An upgraded agent takes the leadership from it.
-//! - It is told to require more replicas than can exist, so that it refuses writes if it is left
+//! - It is set to require more replicas than can exist, so that it refuses writes if it is left
 //!   alone. That is the only refusal of that release which outlasts the other agents.
 //! - The leader refuses its clients' writes to those keys, which may rest on a wrong read.
 

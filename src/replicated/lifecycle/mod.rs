@@ -39,7 +39,7 @@ pub(super) enum SyncState {
     Stopped,
 }
 
-/// What happens to the writes of a provisional replica while it copies the values of others.
+/// The treatment of a provisional replica's writes while it copies the values of others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hold {
     /// They proceed, because it is not copying.
@@ -84,7 +84,7 @@ pub(super) enum Event {
     Failed(Failure),
 }
 
-/// What a replica has learned of others since it was opened. No flag is ever reset.
+/// The kinds of replica that this one has met since it was opened. No flag is ever reset.
 #[derive(Debug, Default)]
 pub(super) struct Encounters {
     /// This replica or another restored a snapshot, or a write came from another region. A previous

@@ -12,7 +12,7 @@ use crate::replicated::write_time::ORDINARY_VERSION_MIN;
 pub(in crate::replicated) const VERSIONS_PER_SECOND: u64 = 1 << 24;
 const _: () = assert!(u32::MAX as u64 * VERSIONS_PER_SECOND < ORDINARY_VERSION_MIN);
 
-/// What a replica has before it opens.
+/// Describes the values that a replica has before it opens.
 #[derive(Debug, Default)]
 pub(in crate::replicated) struct Inheritance {
     /// The version up to which it has all values of a snapshot or another replica, or zero.

@@ -143,7 +143,7 @@ impl Section<'_> {
         storage.read_cut(only, found).map_err(|_| {
             let message = format!(
                 "values were overwritten faster than they could be saved, until over {} MiB of \
-                 them were waiting; the previous snapshot remains, so use a faster disk or write less",
+                 them were waiting; use a faster disk, or write less",
                 storage.budget.cut_bytes_max() >> 20
             );
             io::Error::new(io::ErrorKind::OutOfMemory, message)

@@ -1,7 +1,5 @@
 //! A replica that starts alone after a `clear`, or whose source fails during the copy.
 
-#![expect(clippy::unwrap_used, reason = "test helpers")]
-
 use std::time::Duration;
 
 use super::replicated::{get, set, write};

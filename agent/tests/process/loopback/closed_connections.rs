@@ -21,11 +21,18 @@ fn set_and_close(agent: &Agent, key: &str) {
          Content-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    admin_socket::connect(agent.http()).unwrap().write_all(request.as_bytes()).unwrap();
+    admin_socket::connect(agent.http())
+        .expect("the agent is running")
+        .write_all(request.as_bytes())
+        .expect("the agent is running");
 }
 
 fn count(agent: &Agent, prefix: &str) -> usize {
-    agent.get(&format!("/v1/values/dump?namespace=carts&prefix={prefix}")).unwrap().lines().count()
+    agent
+        .get(&format!("/v1/values/dump?namespace=carts&prefix={prefix}"))
+        .expect("the agent is running")
+        .lines()
+        .count()
 }
 
 #[test]
