@@ -6,7 +6,9 @@ use std::net::TcpStream;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit};
 use weft_test_support::wait_until;
 
-use super::{addr, connect, query, resp_agent, run, start_all, start_one, wait_for_reply};
+use super::{
+    addr, connect, query, resp_agent, run, start_all, start_one, wait_for_leader, wait_for_reply,
+};
 use crate::agents::Agent;
 use crate::support::{TIMEOUT, membership_agrees, publish, wait_for_vector};
 
@@ -180,7 +182,10 @@ fn resp_server_accepts_again_after_running_out_of_descriptors() {
 #[cfg(target_os = "linux")]
 fn resp_endless_scripts_are_stopped_while_the_mesh_runs() {
     let spec = |name| resp_agent(name).with("--resp-script-memory", "16MiB");
-    let agents = start_all(["a", "b"].map(spec));
+    let mut agents = start_all(["a", "b"].map(spec));
+    // On a busy machine, a forwarded script would time out before it has used its processor time.
+    let leader = wait_for_leader(&agents);
+    agents.swap(0, leader);
     let before: Vec<_> = agents.iter().map(peak_memory).collect();
     for script in [
         "while true do end",
