@@ -148,7 +148,9 @@ impl Engine {
         } else if spans_regions {
             Packing::New
         } else {
-            match (self.progress.recovering_since, self.election.uncertainty()) {
+            // An agent that has left may restart apart. Its entries would outrank a packed edit.
+            let uncertainty = self.election.uncertainty().max(self.keyspace.retention.elements);
+            match (self.progress.recovering_since, uncertainty) {
                 (None, Duration::ZERO) => Packing::Always,
                 (None, MAJORITY_WAIT) => Packing::Majority,
                 _ => Packing::New,

@@ -197,7 +197,7 @@ impl Keyspace {
     }
 
     /// The fleet of a lone starter may have changed what it has restored.
-    const fn doubts_restored(&self) -> bool {
+    pub(super) const fn doubts_restored(&self) -> bool {
         self.now < self.loaded_at + millis(self.retention.inherited)
     }
 

@@ -138,7 +138,9 @@ impl Keyspace {
             body.map_or(0, |it| it.contents.collection.elements().log().stored_bytes())
         });
         let keeps_id = Bug::RenamesInPlace.is(self.bug) || Bug::SharesCollections.is(self.bug);
-        let is_apart = !self.retention.all.is_zero() && !keeps_id;
+        let is_doubtful = |(_, id)| self.doubts_restored() && self.is_restored(self.selected, id);
+        let is_apart = !keeps_id
+            && (!self.retention.all.is_zero() || current.collection().is_some_and(is_doubtful));
         let bytes_max = if is_apart { RENAME_COPY_APART_BYTES_MAX } else { RENAME_COPY_BYTES_MAX };
         if bytes.is_some_and(|bytes| bytes <= bytes_max) || current.value().len() > VALUE_BYTES_MAX
         {

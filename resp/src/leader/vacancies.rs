@@ -1,7 +1,7 @@
 //! Tracks whether an agent has left without being replaced.
 //!
 //! Even one that left gracefully may have restarted from its snapshot behind a broken link, and may
-//! extend keys that expire here.
+//! extend keys that expire here, or edit elements that change here.
 
 use std::time::Duration;
 

@@ -234,6 +234,44 @@ fn lone_starter_does_not_replace_a_large_string_that_was_edited_in_place() {
 }
 
 #[test]
+fn lone_starter_does_not_rename_unseen_writes() {
+    let seen = [format!("RPUSH list{}", " old".repeat(150)), "SETBIT bits 9000000 1".to_owned()];
+    let (mut cluster, [founder, other]) =
+        restore_alone(&seen, &["RPUSH list new", "SETBIT bits 1 1"], Config::default());
+    cluster.pipeline(founder, &["RENAME list moved", "RENAME bits copy"]);
+    cluster.heal();
+    cluster.run_for(seconds(20));
+    let reads = ["LLEN list", "LLEN moved", "BITCOUNT bits", "BITCOUNT copy"];
+    for agent in [founder, other] {
+        assert_eq!(cluster.pipeline(agent, &reads), [1, 150, 2, 1].map(Integer));
+    }
+}
+
+#[test]
+fn lone_starter_does_not_overwrite_edits_made_after_it_left() {
+    let mut cluster =
+        Cluster::new(1, 1, Settings { has_seedless_founder: true, ..Settings::default() });
+    let (founder, other) = (cluster.agents()[0], cluster.start(1));
+    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    cluster.pipeline(other, &["HSET hash f old g old", "RPUSH list old"]);
+    let snapshot = cluster.save(founder);
+    cluster.leave(founder);
+    cluster.run_for(seconds(10));
+    cluster.pipeline(other, &["HSET hash f new g new", "RPUSH list new"]);
+    cluster.isolate(&[other]);
+    cluster.settings.snapshot = Some(snapshot.to_path_buf());
+    let founder = cluster.start(0);
+    cluster.run_until("both agents serve", |cluster| cluster.leaders().len() == 2);
+    cluster.pipeline(founder, &["HSET hash f lone", "HDEL hash g", "RPUSH list lone"]);
+    cluster.converge().expect("the agents converge");
+    assert_eq!(
+        cluster.pipeline(other, &["HGET hash f", "HGET hash g"]),
+        ["new"; 2].map(Into::into)
+    );
+    assert_ne!(cluster.call(other, "LPOS list new"), Null);
+}
+
+#[test]
 fn lone_starter_keeps_the_keys_that_it_creates_after_a_flush() {
     let (mut cluster, [founder, other]) =
         restore_alone(&["SET old 1"], &["FLUSHDB"], Config::default());

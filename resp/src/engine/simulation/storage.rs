@@ -85,6 +85,8 @@ fn small_collection_is_one_entry_unless_a_released_agent_must_read_it() {
     assert_eq!((cluster.converge(), cluster.entries(released)), (before, 12));
     cluster.leave(released);
     cluster.run_for(seconds(5));
+    cluster.start(cluster.sim.host(released));
+    cluster.run_for(seconds(10));
     write_everywhere(&mut cluster, agents[0], "HSET h c 3");
     assert_eq!(cluster.entries(agents[2]), 10);
 }
