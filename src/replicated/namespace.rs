@@ -22,7 +22,6 @@ use super::lifecycle::{Failure, Hold, Inheritance, SyncState};
 use super::remote_writers::RemoteWriters;
 use super::residency::Residency;
 use super::restored_deadlines::RestoredDeadlines;
-use super::snapshot::CheckpointRequests;
 use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
 use crate::registry::Registry;
@@ -307,6 +306,28 @@ struct TableState {
     /// The regions to which a gateway on this peer carries each namespace.
     links: BTreeMap<String, Vec<String>>,
     is_stopped: bool,
+}
+
+/// Returns the causal state to save with a replica.
+pub(super) type StateOf<'a> =
+    dyn FnMut(&ReplicaShared) -> Result<CausalState, ReplicatedError> + 'a;
+
+/// The checkpoints that one call waits for. The `snapshot` module takes them.
+pub(super) trait CheckpointRequest: std::fmt::Debug + Send + Sync {
+    fn is_cancelled(&self) -> bool;
+
+    fn replicas(&self) -> Box<dyn Iterator<Item = &Arc<ReplicaShared>> + '_>;
+
+    /// Takes the checkpoints. No write may run at the same time.
+    fn answer(self: Box<Self>, state_of: &mut StateOf<'_>);
+}
+
+/// The requests on their way to the event loop: one for each waiting call.
+#[derive(Debug, Default)]
+pub(super) struct CheckpointRequests {
+    pub(super) waiting: Vec<Box<dyn CheckpointRequest>>,
+    /// Once the event loop has ended, the causal state of each replica that may be saved.
+    pub(super) final_states: Option<BTreeMap<Namespace, (Weak<ReplicaShared>, CausalState)>>,
 }
 
 /// The table of a mesh's open replicas.

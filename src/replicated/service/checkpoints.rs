@@ -14,8 +14,9 @@ use weft_proto::time::Instant;
 use super::ReplicaService;
 use crate::bugs::Bug;
 use crate::replicated::error::ReplicatedError;
+use crate::replicated::namespace::CheckpointRequest;
 use crate::replicated::replica::Replica;
-use crate::replicated::snapshot::{CheckpointRequest, warn_of_recovery};
+use crate::replicated::snapshot::warn_of_recovery;
 
 /// How long a request waits for other peers: half of the interval between an agent's saves.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -26,7 +27,7 @@ const LOCAL_INTERVAL: Duration = Duration::from_millis(1);
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     /// The requests, each with the time at which it arrived.
-    waiting: Vec<(CheckpointRequest, Instant)>,
+    waiting: Vec<(Box<dyn CheckpointRequest>, Instant)>,
     pub(super) due_at: Option<Instant>,
     /// Whether a request waits only for local batches, so that no further one may begin.
     pub(super) delays_batches: bool,
@@ -60,7 +61,7 @@ impl ReplicaService {
             if request.is_cancelled() {
                 continue;
             }
-            let unsettled = self.unsettled(&request, node).map(|replica| &*replica.shared);
+            let unsettled = self.unsettled(&*request, node).map(|replica| &*replica.shared);
             let is_due = unsettled.is_none() || now >= since + WAIT_MAX;
             if !is_due || is_in_batch {
                 self.checkpoints.delays_batches |= is_due;
@@ -68,7 +69,7 @@ impl ReplicaService {
                 continue;
             }
             unsettled.into_iter().for_each(warn_of_recovery);
-            request.answer(|shared| {
+            request.answer(&mut |shared| {
                 let replica = self.replicas.get_mut(&shared.name);
                 replica.and_then(|it| it.checkpoint(&self.contiguous)).ok_or_else(|| {
                     let waits = || "it is not synchronised; save it once it has opened".to_owned();
@@ -115,7 +116,7 @@ impl ReplicaService {
     }
 
     /// Returns a replica of the request that may have a part of another peer's group.
-    fn unsettled(&self, request: &CheckpointRequest, node: &Node) -> Option<&Replica> {
+    fn unsettled(&self, request: &dyn CheckpointRequest, node: &Node) -> Option<&Replica> {
         let replicas = || request.replicas().filter_map(|shared| self.replicas.get(&shared.name));
         replicas().find(|replica| {
             !replica.is_settled(node) && !Bug::CutsInRepair.is(self.bugs)

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, PoisonError};
 
 use tokio::sync::oneshot;
 use weft_cache::sync::woken;
-use weft_proto::id::{KeyHasher, Namespace};
+use weft_proto::id::KeyHasher;
 
 use super::Snapshot;
 use super::write::Moment;
@@ -16,7 +16,9 @@ use crate::log;
 use crate::publish::Publisher;
 use crate::replicated::causal_context::CausalState;
 use crate::replicated::error::ReplicatedError;
-use crate::replicated::namespace::{ReplicaGuard, ReplicaShared, ReplicaTable};
+use crate::replicated::namespace::{
+    CheckpointRequest, CheckpointRequests, ReplicaGuard, ReplicaShared, ReplicaTable, StateOf,
+};
 use crate::snapshot::Owner;
 
 type Checkpoints = Vec<Result<Checkpoint, ReplicatedError>>;
@@ -34,22 +36,12 @@ pub struct Checkpoint {
     fingerprint: u64,
 }
 
-/// The checkpoints that one call waits for.
 #[derive(Debug)]
-pub(in crate::replicated) struct CheckpointRequest {
+struct Request {
     /// `None` for a namespace that is not open.
     replicas: Vec<Option<Arc<ReplicaGuard>>>,
     hasher: KeyHasher,
     reply: oneshot::Sender<Checkpoints>,
-}
-
-/// The requests on their way to the event loop: one for each waiting call.
-#[derive(Debug, Default)]
-pub(in crate::replicated) struct CheckpointRequests {
-    pub(in crate::replicated) waiting: Vec<CheckpointRequest>,
-    /// Once the event loop has ended, the causal state of each replica that may be saved.
-    pub(in crate::replicated) final_states:
-        Option<BTreeMap<Namespace, (Weak<ReplicaShared>, CausalState)>>,
 }
 
 impl Checkpoint {
@@ -89,7 +81,7 @@ impl Checkpoint {
         }
         let (reply, receiver) = oneshot::channel();
         let replicas = names.iter().map(|name| table.get(name)).collect();
-        let request = CheckpointRequest { replicas, hasher: publisher.hasher().clone(), reply };
+        let request = Box::new(Request { replicas, hasher: publisher.hasher().clone(), reply });
         if publisher.has_queue() {
             table.checkpoints().push(request);
             table.touch();
@@ -109,11 +101,11 @@ impl Drop for Checkpoint {
 
 impl CheckpointRequests {
     /// Queues a request, or answers it if the event loop has ended.
-    pub(in crate::replicated) fn push(&mut self, request: CheckpointRequest) {
+    pub(in crate::replicated) fn push(&mut self, request: Box<dyn CheckpointRequest>) {
         let Some(states) = &self.final_states else { return self.waiting.push(request) };
         let is_recovering = |it: &&Arc<ReplicaShared>| it.is_recovering.load(Relaxed);
         request.replicas().filter(is_recovering).take(1).for_each(|it| warn_of_recovery(it));
-        request.answer(|shared| {
+        request.answer(&mut |shared| {
             // The namespace may have been opened again since.
             let last = states.get(&shared.name).filter(|(it, _)| std::ptr::eq(it.as_ptr(), shared));
             last.map(|(_, state)| state.clone()).ok_or(ReplicatedError::Over)
@@ -121,20 +113,16 @@ impl CheckpointRequests {
     }
 }
 
-impl CheckpointRequest {
-    pub(in crate::replicated) fn is_cancelled(&self) -> bool {
+impl CheckpointRequest for Request {
+    fn is_cancelled(&self) -> bool {
         self.reply.is_closed()
     }
 
-    pub(in crate::replicated) fn replicas(&self) -> impl Iterator<Item = &Arc<ReplicaShared>> {
-        self.replicas.iter().flatten().map(|guard| &guard.shared)
+    fn replicas(&self) -> Box<dyn Iterator<Item = &Arc<ReplicaShared>> + '_> {
+        Box::new(self.replicas.iter().flatten().map(|guard| &guard.shared))
     }
 
-    /// Takes the checkpoints. No write may run at the same time.
-    pub(in crate::replicated) fn answer(
-        self,
-        mut state_of: impl FnMut(&ReplicaShared) -> Result<CausalState, ReplicatedError>,
-    ) {
+    fn answer(self: Box<Self>, state_of: &mut StateOf<'_>) {
         let unavailable = |reason: &str| ReplicatedError::Unavailable(reason.to_owned());
         let take = |guard: Option<Arc<ReplicaGuard>>| {
             let guard = guard.ok_or_else(|| unavailable("open the namespace before saving it"))?;
@@ -152,14 +140,16 @@ impl CheckpointRequest {
         // The caller may have been cancelled.
         let _ = self.reply.send(self.replicas.into_iter().map(take).collect());
     }
+}
 
+impl Request {
     /// Without an event loop, the writers' locks stop all writes. They are taken in name order.
-    fn answer_standalone(self) {
+    fn answer_standalone(self: Box<Self>) {
         let all = BTreeMap::from_iter(self.replicas().map(|it| (it.name.clone(), Arc::clone(it))));
         let versions = BTreeMap::from_iter(all.iter().map(|(name, shared)| {
             (name, shared.standalone_version.lock().unwrap_or_else(PoisonError::into_inner))
         }));
-        self.answer(|shared| {
+        self.answer(&mut |shared| {
             Ok(CausalState { highest_version: *versions[&shared.name], ..CausalState::default() })
         });
     }

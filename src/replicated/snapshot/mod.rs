@@ -26,7 +26,7 @@ use std::sync::{Arc, PoisonError};
 use weft_proto::id::KeyHasher;
 
 pub use self::checkpoint::Checkpoint;
-pub(super) use self::checkpoint::{CheckpointRequest, CheckpointRequests, warn_of_recovery};
+pub(super) use self::checkpoint::warn_of_recovery;
 use self::format::{FORMAT, Header, read_clocks};
 pub(super) use self::read::restore;
 use self::read::{aged, read_body};
