@@ -182,17 +182,16 @@ fn resp_server_accepts_again_after_running_out_of_descriptors() {
 #[cfg(target_os = "linux")]
 fn resp_endless_scripts_are_stopped_while_the_mesh_runs() {
     let spec = |name| resp_agent(name).with("--resp-script-memory", "16MiB");
-    let mut agents = start_all(["a", "b"].map(spec));
+    let agents = start_all(["a", "b"].map(spec));
     // On a busy machine, a forwarded script would time out before it has used its processor time.
     let leader = wait_for_leader(&agents);
-    agents.swap(0, leader);
     let before: Vec<_> = agents.iter().map(peak_memory).collect();
     for script in [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
         "local t = {} while true do t[#t + 1] = string.rep('x', 100000) .. #t end",
     ] {
-        let stream = socket(&addr(&agents[0]));
+        let stream = socket(&addr(&agents[leader]));
         send(&stream, &format!("EVAL \"{script}\" 0\r\n"));
         assert_mesh_runs(&agents);
         agents[1].get("/livez").unwrap();
