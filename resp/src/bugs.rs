@@ -33,6 +33,8 @@ pub(crate) enum Bug {
     ReclaimsWhilePartitioned,
     /// Does not restore the headers that a lone starter has removed.
     ForgetsDisplaced,
+    /// Lets a lone starter's edits hide packed elements that it has not seen.
+    TrustsLoneEdits,
     /// Evicts by its own memory limit, whatever those of the others are.
     TrustsOwnLimit,
     /// Does not pass on the messages of agents whose link is broken.

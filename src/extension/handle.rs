@@ -116,6 +116,13 @@ impl Extension {
         self.followed[namespace].0.scan(self.time.now().as_nanos(), visit);
     }
 
+    /// Returns the entry of a key, which like a [scan](Self::scan) may be ahead of the last poll.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored(&self, namespace: usize, key: &[u8]) -> Option<Entry> {
+        self.followed.get(namespace)?.0.stored(self.publisher.hasher().hash(key).0, key)
+    }
+
     /// Sets whether the followed replicas remember deletions for longer than the usual minute, in up
     /// to a quarter of the size of the repair log.
     ///

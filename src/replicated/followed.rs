@@ -95,6 +95,13 @@ impl Followed {
         service.replica(self.name()).is_some_and(|replica| replica.has_seen(range))
     }
 
+    /// Returns the entry of a key with this hash, unless it was deleted.
+    pub(crate) fn stored(&self, hash: u64, key: &[u8]) -> Option<Entry> {
+        let bucket = self.0.storage.bucket(hash);
+        let entry = bucket.iter().find(|entry| entry.key() == key && !entry.is_tombstone)?;
+        Some(Entry::with_deadline(entry).0)
+    }
+
     /// Passes the entries that are live at `now` to `visit`, which runs without any lock held.
     pub(crate) fn scan(&self, now: u64, mut visit: impl FnMut(Entry, Option<Duration>)) {
         let mut found = Vec::new();

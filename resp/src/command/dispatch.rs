@@ -12,6 +12,8 @@ use crate::keyspace::{KEY_BYTES_MAX, Keyspace};
 /// The most bytes of writes that may wait for the mesh before further ones are refused. The engine
 /// pauses clients far earlier, so only a single script or transaction can reach this.
 const JOURNAL_BYTES_MAX: usize = 256 << 20;
+/// Removals may exceed the memory limit by this part of it, so that consumers can drain their queues.
+const REMOVAL_MARGIN_DIVISOR: usize = 16;
 
 /// Returns whether a command must run on the leader.
 pub(crate) fn needs_leader(spec: &Spec) -> bool {
@@ -134,7 +136,25 @@ fn admit_write(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), 
             "OOM the script or transaction has written more than {JOURNAL_BYTES_MAX} bytes; split it"
         )));
     }
-    if spec.is_growing() { admit_growth(cx) } else { Ok(()) }
+    if spec.is_growing() { admit_growth(cx) } else { admit_removal(cx, spec, args) }
+}
+
+/// Applies the memory limit to a command that removes elements, if that takes further memory.
+fn admit_removal(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
+    if spec.edits_elements()
+        && let Some((max_bytes, _)) = memory_limit(cx.keys, cx.config)
+        && cx.keys.used_bytes() > max_bytes
+        && spec.keys_in(args).any(|key| cx.keys.grows_by_removal(key))
+        && admit_growth(cx).is_err()
+        && cx.keys.used_bytes().saturating_sub(max_bytes) > max_bytes / REMOVAL_MARGIN_DIVISOR
+    {
+        return Err(Error::limit(format!(
+            "{} Removing packed elements takes memory while another leader may exist; delete the \
+             whole key, start the missing agent or raise --resp-maxmemory",
+            super::Refusal::Full.text()
+        )));
+    }
+    Ok(())
 }
 
 /// Applies the memory limit to a command that adds data.

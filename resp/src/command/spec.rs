@@ -149,6 +149,12 @@ impl<H: Copy> Spec<H> {
         self.is(Categories::WRITE)
     }
 
+    /// Returns whether it changes a type of collection that can be packed.
+    pub(crate) fn edits_elements(&self) -> bool {
+        let types = [Categories::HASH, Categories::SET, Categories::LIST, Categories::SORTEDSET];
+        self.is_write() && types.into_iter().any(|category| self.is(category))
+    }
+
     pub(crate) const fn is_growing(&self) -> bool {
         self.grows
     }

@@ -147,6 +147,11 @@ impl Engine {
         self.election.set_unreachable(&update.unreachable, now);
         self.step_election();
         self.choose_packing(update.spans_regions);
+        // Whenever a command could run next, even if the journal is full for now.
+        if self.election.is_leader() && self.is_current() && !self.progress.is_outdated {
+            self.keyspace.overrule_lone_edits(|db, key| self.extension.stored(db, key));
+            self.announce_changes(None);
+        }
         if now >= self.progress.next_tick {
             self.tick();
         }

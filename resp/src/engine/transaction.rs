@@ -117,10 +117,13 @@ impl Engine {
         if request.transaction.is_some() && request.commands.iter().any(|args| grows(args[0])) {
             return command::make_room(&mut self.keyspace, &self.config).map(|()| true);
         }
-        // A script that only frees memory must run above the limit. Pipelines contain no scripts.
+        // These must run above the limit if they free memory, but cannot make room once they have
+        // begun. Pipelines contain no scripts.
+        let removes = |name| command::find(name).is_some_and(Spec::edits_elements);
+        let may_grow = |name| is(name, "eval") || request.transaction.is_some() && removes(name);
         let count = if request.transaction.is_some() { usize::MAX } else { 1 };
-        let has_script = request.commands.iter().take(count).any(|args| is(args[0], "eval"));
-        Ok(has_script && command::make_room(&mut self.keyspace, &self.config).is_ok())
+        let may_grow = request.commands.iter().take(count).any(|args| may_grow(args[0]));
+        Ok(may_grow && command::make_room(&mut self.keyspace, &self.config).is_ok())
     }
 
     pub(super) fn queue_command(

@@ -1,7 +1,8 @@
 //! Journals the collections that a command has changed, and chooses how each is stored.
 //!
 //! Rewriting a header replaces all the elements that are packed in it. Only a leader that knows of
-//! no rival does that, and any other writes its edits as entries, which merge.
+//! no rival does that, and any other writes its edits as entries, which merge. A majority or a lone
+//! starter packs those when memory runs out.
 
 use std::mem;
 
@@ -12,7 +13,7 @@ use super::layout::{Element, Kind, Metadata, header_value};
 use super::record::Record;
 use super::table::{SHARDS, leads_to};
 use super::undo::Step;
-use super::{Keyspace, OpenCollection, millis};
+use super::{Keyspace, OpenCollection, millis, witness};
 use crate::bugs::Bug;
 use crate::config::{DATABASES, Events};
 
@@ -63,6 +64,12 @@ impl Keyspace {
         self.databases.iter().any(|database| database.packed > 0)
     }
 
+    /// Returns whether removing an element from a key would add an entry, to hide it in the base.
+    pub(crate) fn grows_by_removal(&self, key: &[u8]) -> bool {
+        let Some(header) = self.live(key).filter(|it| !it.base().is_empty()) else { return false };
+        self.packing != Packing::Always || self.doubts_restored() && header.is_inherited()
+    }
+
     /// Returns whether unpacking leaves an eighth of the memory limit for writes.
     pub(crate) fn has_room_to_unpack(&self) -> bool {
         self.agreed_limit.is_none_or(|(max_bytes, _)| self.used_bytes() < max_bytes - max_bytes / 8)
@@ -73,11 +80,14 @@ impl Keyspace {
         if !self.has_savepoint() && self.databases.iter_mut().any(Database::fold_warm) {
             return true;
         }
-        let is_allowed = |&(has_base, _): &(bool, u64)| {
-            self.packing == Packing::Always || self.packing == Packing::Majority && has_base
+        // A lone starter's header loses against a newer one, which must not lack entries then.
+        let is_allowed = |&(has_base, _): &(bool, u64)| match self.packing {
+            Packing::Never | Packing::New => false,
+            Packing::Majority => has_base,
+            Packing::Always => has_base || !self.doubts_restored(),
         };
         let db = self.databases.iter().position(|it| it.loose.last().is_some_and(is_allowed));
-        let db = db.filter(|_| !self.has_savepoint() && !self.doubts_restored());
+        let db = db.filter(|_| !self.has_savepoint());
         let Some(db) = db else { return false };
         let database = &mut self.databases[db];
         let Some((had_base, id)) = database.loose.pop_last() else { return false };
@@ -131,10 +141,15 @@ impl Keyspace {
 
     /// Journals the edits of a collection as entries.
     pub(super) fn write_edits(&mut self, db: usize, id: u64) {
+        let is_restored = self.is_restored(db, id);
         let Some(body) = self.databases[db].bodies.get_mut(&id) else { return };
         self.undo.record_edits(db, id, &mut body.contents);
         let kind = body.contents.collection.kind();
-        body.contents.drain_edits(|name, element| self.journal.edit(db, (kind, id), name, element));
+        let has_witness = is_restored && packed::len_max(kind) > 0;
+        body.contents.drain_edits(|name, element, base| {
+            let witness = has_witness.then(|| witness::tag(base, name));
+            self.journal.edit_with(db, (kind, id), (name, element), witness.as_deref());
+        });
     }
 
     fn commit_collection(&mut self, open: &OpenCollection) {

@@ -123,8 +123,8 @@ impl Contents {
         self.removals().for_each(|name| visit(name, Element::Removal));
     }
 
-    /// Passes the entries that express the collection's edits to `write`.
-    pub(super) fn drain_edits(&mut self, mut write: impl FnMut(&[u8], Element<'_>)) {
+    /// Passes the entries that express the collection's edits to `write`, each before the base.
+    pub(super) fn drain_edits(&mut self, mut write: impl FnMut(&[u8], Element<'_>, &[u8])) {
         self.collection.elements_mut().log_mut().drain(|name, value| {
             let element = match value {
                 Some(value) => Element::Value(value),
@@ -134,7 +134,7 @@ impl Contents {
                 None => Element::Absent,
             };
             self.overlay.iter_mut().for_each(|overlay| overlay.note(name, element));
-            write(name, element);
+            write(name, element, self.overlay.as_ref().map_or(&[], |overlay| &overlay.base));
         });
     }
 

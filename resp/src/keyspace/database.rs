@@ -43,6 +43,8 @@ pub(super) struct Database {
     /// The IDs of collections that have entries but may be small enough to pack, each after whether
     /// it has a base.
     pub(super) loose: BTreeSet<(bool, u64)>,
+    /// The collections with entries whose [witnesses](super::witness) a leader has yet to check.
+    pub(super) contested: BTreeMap<u64, Kind>,
     /// The number of headers with a base.
     pub(super) packed: usize,
     pub(super) streams: usize,
@@ -121,6 +123,7 @@ impl Database {
             orphans: BTreeSet::new(),
             doomed: BTreeSet::new(),
             loose: BTreeSet::new(),
+            contested: BTreeMap::new(),
             packed: 0,
             streams: 0,
             stored_bytes: 0,
@@ -228,6 +231,13 @@ impl Database {
             self.bodies.insert(id, Body::new(kind, self.table.header_of((kind, id)), folded)?);
         }
         self.bodies.get_mut(&id)
+    }
+
+    /// Has the next leader check the entries of a collection against its base, if it has both.
+    pub(super) fn contest(&mut self, (kind, id): (Kind, u64)) {
+        if self.bodies.get(&id).is_some_and(|body| !body.contents.base().is_empty()) {
+            self.contested.insert(id, kind);
+        }
     }
 
     /// Call [`settle`](Self::settle) after changing the string.
@@ -352,6 +362,7 @@ impl Database {
     pub(super) fn take_body(&mut self, id: u64) -> Option<Contents> {
         self.loose.remove(&(false, id));
         self.loose.remove(&(true, id));
+        self.contested.remove(&id);
         self.remove_body(id)
     }
 

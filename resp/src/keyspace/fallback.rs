@@ -135,6 +135,7 @@ impl Keyspace {
             AnyCollection::LargeString(string) => string.set(value.map(Vec::into_boxed_slice)),
             _ => contents.apply(&name, value.as_deref().map_or(Element::Absent, Element::Value)),
         });
+        self.databases[db].contest(collection);
     }
 
     fn is_named(&self, db: usize, id: u64) -> bool {

@@ -76,26 +76,47 @@ impl Journal {
     pub(super) fn edit(
         &mut self,
         db: usize,
-        (kind, id): (Kind, u64),
+        target: (Kind, u64),
         name: &[u8],
         element: Element<'_>,
     ) {
-        let (key, metadata) = (element_key(id, name), Metadata::element(kind));
+        self.edit_with(db, target, (name, element), None);
+    }
+
+    /// Like [`edit`](Self::edit), with a [witness](super::witness) tag.
+    pub(super) fn edit_with(
+        &mut self,
+        db: usize,
+        (kind, id): (Kind, u64),
+        (name, element): (&[u8], Element<'_>),
+        witness: Option<&[u8]>,
+    ) {
+        let key = element_key(id, name);
         match element {
             Element::Value(value)
                 if name.len() > MEMBER_BYTES_MAX || value.len() > VALUE_BYTES_MAX =>
             {
                 let long_name = if name.len() > MEMBER_BYTES_MAX { name } else { &[] };
-                self.set_large(db, (kind, id), &key, (long_name, value));
+                self.set_large(db, (kind, id), &key, (long_name, value), witness);
             }
-            Element::Value(value) => {
-                self.supersede(db, &key, |it| it.set_element(db, (&key, value), metadata, false));
-            }
-            Element::Removal => {
-                self.set_element(db, (&key, &[]), Metadata { is_packed: true, ..metadata }, false)
+            Element::Value(_) | Element::Removal => {
+                self.supersede(db, &key, |it| {
+                    it.set_element(db, (kind, &key), element, witness, false)
+                });
             }
             Element::Absent => self.batch.delete(db, &key).expect(CHECKED),
         }
+    }
+
+    /// Replaces the entry of an element with one that loses against any concurrent edit.
+    pub(super) fn overrule(
+        &mut self,
+        db: usize,
+        (kind, id): (Kind, u64),
+        (name, element): (&[u8], Element<'_>),
+        witness: &[u8],
+    ) {
+        self.set_element(db, (kind, &element_key(id, name)), element, Some(witness), true);
     }
 
     /// Calls `write` to set an entry. If the last write was such a call for the same entry, only
@@ -115,7 +136,7 @@ impl Journal {
     pub(super) fn replace_part(&mut self, db: usize, id: u64, index: u32, part: &[u8]) {
         let key = part_key(!id, index);
         self.supersede(db, &key, |journal| {
-            journal.set_hidden(db, (&key, part), &PART_TAG);
+            journal.set_hidden(db, (&key, part), &[HIDDEN_TAG, &PART_TAG]);
             journal.batch.derive_from(&key);
         });
     }
@@ -127,6 +148,7 @@ impl Journal {
         collection: (Kind, u64),
         key: &[u8],
         (name, value): (&[u8], &[u8]),
+        witness: Option<&[u8]>,
     ) {
         // Edits of a large string, and its successor, must be able to name its parts.
         let serial =
@@ -135,16 +157,18 @@ impl Journal {
         // With a margin for the keys, and for the writes that follow.
         self.batch.reserve((name.len() + value.len()) / 16 * 17);
         for part in name.chunks(PART_BYTES).chain(value.chunks(PART_BYTES)) {
-            self.set_hidden(db, (&part_key(serial, count), part), &PART_TAG);
+            self.set_hidden(db, (&part_key(serial, count), part), &[HIDDEN_TAG, &PART_TAG]);
             source.into_iter().for_each(|id| self.batch.derive_from(&part_key(!id, count)));
             count += 1;
         }
         let stub = Stub { collection, serial, count: count.into(), name_len: name.len() as u64 };
-        self.set_hidden(db, (key, &stub.value()), &stub.tag());
+        let tag = stub.tag();
+        let tags = Vec::from_iter([HIDDEN_TAG, &tag].into_iter().chain(witness));
+        self.set_hidden(db, (key, &stub.value()), &tags);
     }
 
-    fn set_hidden(&mut self, db: usize, (key, value): (&[u8], &[u8]), tag: &[u8]) {
-        let options = SetOptions { tags: &[HIDDEN_TAG, tag], ..SetOptions::default() };
+    fn set_hidden(&mut self, db: usize, (key, value): (&[u8], &[u8]), tags: &[&[u8]]) {
+        let options = SetOptions { tags, ..SetOptions::default() };
         self.batch.set(db, key, value, options).expect(CHECKED);
     }
 
@@ -165,18 +189,25 @@ impl Journal {
         name: &[u8],
         value: &[u8],
     ) {
-        self.set_element(db, (&element_key(id, name), value), Metadata::element(kind), true);
+        self.set_element(db, (kind, &element_key(id, name)), Element::Value(value), None, true);
         self.batch.derive_from(header);
     }
 
+    /// Writes a value or a removal.
     fn set_element(
         &mut self,
         db: usize,
-        (key, value): (&[u8], &[u8]),
-        metadata: Metadata,
+        (kind, key): (Kind, &[u8]),
+        element: Element<'_>,
+        witness: Option<&[u8]>,
         keeps_version: bool,
     ) {
+        let value = if let Element::Value(value) = element { value } else { &[] };
+        let metadata =
+            Metadata { is_packed: element == Element::Removal, ..Metadata::element(kind) };
         let written = metadata.with_tags(|tags| {
+            let with_witness = witness.map(|witness| [tags, &[witness]].concat());
+            let tags = with_witness.as_deref().unwrap_or(tags);
             self.batch.set(db, key, value, SetOptions { ttl: None, tags, keeps_version })
         });
         written.expect(CHECKED);

@@ -11,7 +11,8 @@
 //! The metadata tag is [`TAG_PREFIX`], the format version, a role byte, and for a key that expires
 //! its deadline in Unix milliseconds. The version is 2 in the last two rows, 3 for streams, large
 //! strings and [parts](super::parts), and otherwise 1. The role is the [`Kind`], plus [`ELEMENT`] for
-//! an element or a removal. Integers are big-endian.
+//! an element or a removal. Integers are big-endian. An element or a removal may also have a
+//! [witness](super::witness) tag.
 //!
 //! A collection ID is a `u64`, unique with high probability. Elements do not name their key, so a
 //! rename need move only the header, and a recreated key never inherits the elements of its

@@ -38,6 +38,7 @@ mod trim;
 mod undo;
 #[cfg(test)]
 mod undo_tests;
+mod witness;
 mod write;
 
 use std::cell::{Cell, RefCell};

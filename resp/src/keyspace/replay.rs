@@ -12,9 +12,8 @@ use weft::extension::{Change, ChangeKind, Entry};
 use super::collection::{Collection, Stream, packed};
 use super::contents::Contents;
 use super::layout::{Element, Kind, Metadata, split_element_key};
-use super::parts;
 use super::record::Record;
-use super::{Keyspace, WARMED_MAX, millis};
+use super::{Keyspace, WARMED_MAX, millis, parts, witness};
 use crate::config::DATABASES;
 
 impl Keyspace {
@@ -112,7 +111,14 @@ impl Keyspace {
         if metadata.is_packed && !packed::is_valid(metadata.kind, record.base()) {
             return drop(self.databases[db].remove(record.key()));
         }
-        self.databases[db].insert(record, self.now);
+        let database = &mut self.databases[db];
+        let is_repacked = |&collection: &(Kind, u64)| {
+            database.table.header_of(collection).is_none_or(|old| old.base() != record.base())
+        };
+        let repacked =
+            metadata.is_packed.then(|| record.collection()).flatten().filter(is_repacked);
+        database.insert(record, self.now);
+        repacked.into_iter().for_each(|collection| database.contest(collection));
     }
 
     fn unload(&mut self, db: usize, entry: &Entry, is_leader: bool) {
@@ -136,7 +142,14 @@ impl Keyspace {
 
     fn edit_element(&mut self, db: usize, entry: &Entry, metadata: Metadata, element: Element<'_>) {
         let Some((id, name)) = split_element_key(entry.key()) else { return };
-        self.edit_body(db, (metadata.kind, id), |contents| contents.apply(name, element));
+        let mut is_contested = false;
+        self.edit_body(db, (metadata.kind, id), |contents| {
+            is_contested = witness::contradicts(entry, contents.base());
+            contents.apply(name, element);
+        });
+        if is_contested {
+            self.databases[db].contest((metadata.kind, id));
+        }
     }
 
     pub(super) fn edit_body(

@@ -316,7 +316,7 @@ impl Keyspace {
     /// replicas show the collection complete.
     fn add_body(&mut self, db: usize, key: &[u8], collection: AnyCollection) -> u64 {
         let (id, mut contents) = (new_id(key, &mut self.rng), Contents::new(collection));
-        contents.drain_edits(|_, _| {});
+        contents.drain_edits(|_, _, _| {});
         self.journal.write_elements(db, id, &contents);
         self.databases[db].put_body(id, contents);
         self.undo.record(db, || Step::AddedBody(id));

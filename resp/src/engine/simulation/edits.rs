@@ -63,6 +63,77 @@ fn edited_hashes_still_fit_after_a_crash_or_restart() {
     }
 }
 
+const MAX_MEMORY: usize = 100_000;
+
+/// Fills hashes of 30 fields to about three quarters of the limit, and crashes one agent or both.
+/// Returns the survivor, or the agent that has restarted.
+fn alone_with_hashes(eviction: Eviction, restarts: bool) -> (Cluster, PeerAt) {
+    let mut settings = Settings::default();
+    (settings.config.max_memory, settings.config.eviction) = (Some(MAX_MEMORY), eviction);
+    let (mut cluster, [mut leader, follower]) = two_agents(settings);
+    let fields = String::from_iter((0..30).map(|field| format!(" field{field} 10000000")));
+    on_hashes(&mut cluster, leader, &format!("HSET ${fields}"));
+    let snapshot = cluster.save(leader);
+    cluster.crash(follower);
+    if restarts {
+        cluster.crash(leader);
+        cluster.settings.snapshot = Some(snapshot.to_path_buf());
+        leader = cluster.start(cluster.sim.host(leader));
+    }
+    cluster.run_for(seconds(15));
+    (cluster, leader)
+}
+
+/// Removes all but one field of each hash, in turn by a command, a transaction and a script. Checks
+/// that memory stays near the limit, and returns the number of hashes for which it was refused.
+fn remove_fields(cluster: &mut Cluster, agent: PeerAt) -> usize {
+    let fields = String::from_iter((1..30).map(|field| format!(" field{field}")));
+    let script = "EVAL return(redis.call('HDEL',KEYS[1],unpack(ARGV))) 1";
+    let refusals = (0..HASHES).filter(|&key| {
+        let verb = if key % 3 == 2 { script } else { "HDEL" };
+        let command = format!("{verb} hash:{key}{fields}");
+        let commands: &[&str] =
+            if key % 3 == 1 { &["MULTI", &command, "EXEC"] } else { &[&command] };
+        let reply = cluster.pipeline(agent, commands).pop();
+        let info = cluster.call(agent, "INFO memory");
+        let used = info.text().lines().find_map(|line| line.strip_prefix("used_memory:"));
+        let used: usize = used.expect("a field").parse().expect("a number");
+        assert!(used < MAX_MEMORY + MAX_MEMORY / 5, "{used} bytes after {key} hashes");
+        format!("{reply:?}").contains("OOM")
+    });
+    refusals.count()
+}
+
+#[test]
+fn restarted_agent_packs_its_edits_before_it_evicts_or_refuses() {
+    for eviction in [Eviction::AllKeysLru, Eviction::NoEviction] {
+        let (mut cluster, agent) = alone_with_hashes(eviction, true);
+        for field in 0..3 {
+            let replies = on_hashes(&mut cluster, agent, &format!("HINCRBY $ field{field} 1"));
+            assert_eq!(replies, vec![Integer(10_000_001); HASHES]);
+        }
+        assert_eq!(remove_fields(&mut cluster, agent), 0);
+        assert_eq!(cluster.call(agent, "SET other value"), "OK".into());
+        assert_eq!(on_hashes(&mut cluster, agent, "HLEN $"), vec![Integer(1); HASHES]);
+    }
+}
+
+#[test]
+fn removals_that_cannot_be_packed_obey_the_memory_limit() {
+    let (mut cluster, agent) = alone_with_hashes(Eviction::AllKeysLru, false);
+    assert_eq!(remove_fields(&mut cluster, agent), 0);
+
+    let (mut cluster, agent) = alone_with_hashes(Eviction::NoEviction, false);
+    let refused = remove_fields(&mut cluster, agent);
+    let lengths = on_hashes(&mut cluster, agent, "HLEN $");
+    assert!(refused > 0 && lengths.iter().filter(|&it| *it == Integer(30)).count() == refused);
+    assert_eq!(cluster.call(agent, "DEL hash:99"), Integer(1));
+    cluster.start(2);
+    cluster.start(3);
+    cluster.run_for(seconds(15));
+    assert_eq!(remove_fields(&mut cluster, agent), 0);
+}
+
 fn two_agents_with_a_long_list(bug: Option<Bug>) -> (Cluster, [PeerAt; 2]) {
     let (mut cluster, agents) = two_agents(Settings { bug, ..Settings::default() });
     cluster.pipeline(agents[0], &[&format!("RPUSH k{} last", " x".repeat(8_300)), "WAIT 1 0"]);

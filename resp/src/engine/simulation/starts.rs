@@ -1,10 +1,12 @@
 //! An agent that starts alone, or with other settings, does not harm the data of the others.
 
+use std::path::Path;
+
 use weft::sim::PeerAt;
 
 use super::cluster::{Cluster, START_UNIX_MS, Settings};
 use super::guarantees::{converged, partition, three_agents};
-use super::value::Value::{Integer, Null};
+use super::value::Value::{self, Integer, Null};
 use super::{millis, seconds};
 use crate::bugs::Bug;
 use crate::config::{Config, Eviction};
@@ -269,6 +271,113 @@ fn lone_starter_does_not_overwrite_edits_made_after_it_left() {
         ["new"; 2].map(Into::into)
     );
     assert_ne!(cluster.call(other, "LPOS list new"), Null);
+}
+
+/// Two agents run `packed` after a snapshot, from which the first then restarts behind a broken link.
+fn restore_before_packing(
+    seen: &[impl AsRef<str>],
+    packed: &[&str],
+    bug: Option<Bug>,
+) -> (Cluster, [PeerAt; 2]) {
+    let mut cluster =
+        Cluster::new(1, 1, Settings { has_seedless_founder: true, bug, ..Settings::default() });
+    let (founder, other) = (cluster.agents()[0], cluster.start(1));
+    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    cluster.pipeline(other, seen);
+    let snapshot = cluster.save(founder);
+    cluster.run_for(seconds(1));
+    cluster.pipeline(other, packed);
+    cluster.isolate(&[other]);
+    let founder = restart_from(&mut cluster, founder, &snapshot);
+    (cluster, [founder, other])
+}
+
+/// Crashes one of two agents that cannot reach each other, and starts it from a snapshot.
+fn restart_from(cluster: &mut Cluster, agent: PeerAt, snapshot: &Path) -> PeerAt {
+    cluster.crash(agent);
+    cluster.settings.snapshot = Some(snapshot.to_path_buf());
+    let agent = cluster.start(cluster.sim.host(agent));
+    cluster.settings.snapshot = None;
+    cluster.run_until("both agents serve", |cluster| cluster.leaders().len() == 2);
+    agent
+}
+
+/// Returns the data after a lone starter's edits have met those that the other agent had packed.
+fn merge_with_packed_edits(restarts_again: bool, bug: Option<Bug>) -> Vec<String> {
+    let seen = [
+        "HSET h changed old kept old large old quiet old removed old".to_owned(),
+        "RPUSH l old".to_owned(),
+        "ZADD z 1 changed 2 quiet".to_owned(),
+        format!("RPUSH long{}", " old".repeat(150)),
+    ];
+    let packed = [
+        "HSET h added new changed new kept new large new",
+        "HDEL h removed",
+        "RPUSH l new",
+        "ZINCRBY z 8 changed",
+        "LTRIM long -1 -1",
+        "RPUSH long new",
+    ];
+    let (mut cluster, [mut founder, _]) = restore_before_packing(&seen, &packed, bug);
+    let large = format!("HSET h large {}", "x".repeat(1_100_000));
+    let edits = ["HSET h added lone changed lone own lone quiet lone removed lone", "HDEL h kept"];
+    cluster.pipeline(founder, &edits);
+    cluster.pipeline(founder, &[&large, "RPUSH l lone", "ZPOPMIN z 2", "RPUSH long lone"]);
+    if restarts_again {
+        let snapshot = cluster.save(founder);
+        founder = restart_from(&mut cluster, founder, &snapshot);
+        assert_eq!(cluster.call(founder, "HGET h changed"), "lone".into());
+    }
+    let dump = cluster.converge().expect("the agents converge");
+    let text = |items: &[Value]| Vec::from_iter(items.iter().map(|it| format!("{:.9}", it.text())));
+    dump.iter().map(|(key, (_, items))| format!("{key}: {}", text(items).join(" "))).collect()
+}
+
+#[test]
+fn lone_starter_does_not_overwrite_edits_that_were_packed() {
+    let expected = [
+        "h: added new changed new kept new large new own lone quiet lone",
+        "l: old new",
+        "long: old new",
+        "z: changed 9",
+    ];
+    for restarts_again in [false, true] {
+        assert_eq!(merge_with_packed_edits(restarts_again, None), expected);
+    }
+    assert_ne!(merge_with_packed_edits(false, Some(Bug::TrustsLoneEdits)), expected);
+}
+
+#[test]
+fn increments_during_a_merge_never_continue_from_a_lone_starters_value() {
+    let (mut cluster, [founder, other]) =
+        restore_before_packing(&["HSET h count 0"], &["HSET h count 1000"], None);
+    assert_eq!(cluster.call(founder, "HINCRBY h count 1"), Integer(1));
+    cluster.heal();
+    // Any write of the field would supersede the lone starter's, so this writes only after it has
+    // seen that one.
+    let script = "EVAL local\tn=redis.call('HGET','h','count')+0;\
+                  if(n<1000)then\tredis.call('HINCRBY','h','count',1)end;return(n) 0";
+    let end = cluster.now() + seconds(15);
+    while cluster.now() < end {
+        assert_eq!(cluster.call(other, script), Integer(1_000));
+        cluster.run_for(millis(5));
+    }
+    assert_eq!(cluster.converge().unwrap()["h"].1, ["count".into(), "1000".into()]);
+}
+
+#[test]
+fn lone_starters_edits_survive_an_older_snapshot() {
+    let mut cluster = Cluster::new(1, 2, Settings::default());
+    let [first, second] = cluster.agents().try_into().expect("two agents");
+    let snapshots = [first, second].map(|agent| {
+        cluster.call(agent, "HINCRBY h count 10");
+        cluster.save(agent)
+    });
+    cluster.isolate(&[second]);
+    restart_from(&mut cluster, first, &snapshots[0]);
+    let second = restart_from(&mut cluster, second, &snapshots[1]);
+    assert_eq!(cluster.call(second, "HINCRBY h count 1"), Integer(21));
+    assert_eq!(cluster.converge().unwrap()["h"].1, ["count".into(), "21".into()]);
 }
 
 #[test]

@@ -99,6 +99,11 @@ pub(in crate::keyspace) fn elements(mut bytes: &[u8]) -> impl Iterator<Item = (&
     std::iter::from_fn(move || take_element(&mut bytes))
 }
 
+/// Returns the value of the element with this name.
+pub(in crate::keyspace) fn find<'a>(bytes: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
+    elements(bytes).find(|element| element.0 == name).map(|(_, value)| value)
+}
+
 /// Checks the elements that another peer has written. Those of a list or sorted set are in order.
 pub(in crate::keyspace) fn is_valid(kind: Kind, bytes: &[u8]) -> bool {
     let score = |value: &[u8]| value.try_into().map_or(f64::NAN, f64::from_be_bytes);
