@@ -28,6 +28,8 @@ pub(super) struct Displaced {
     contested: BTreeSet<(usize, u64)>,
     /// For each database, the version above which writes were unseen.
     seen_versions: [u64; DATABASES],
+    /// Whether this agent has been a lone starter since the last report.
+    is_alone: bool,
     has_met_unseen: bool,
 }
 
@@ -50,7 +52,7 @@ impl Displaced {
     /// Notes an entry that has been stored in the replica.
     #[inline]
     pub(super) fn observe(&mut self, db: usize, entry: &Entry) {
-        if !self.headers.is_empty()
+        if self.is_alone
             && entry.version() > self.seen_versions[db]
             && let Some((id, _)) = split_element_key(entry.key())
         {
@@ -84,7 +86,8 @@ impl Keyspace {
 
     /// Sets the versions that this agent had seen alone. Call it before applying changes.
     pub(crate) fn set_seen_versions(&mut self, version_of: impl Fn(usize) -> u64) {
-        if !self.displaced.headers.is_empty() {
+        self.displaced.is_alone |= self.remembers_headers();
+        if self.displaced.is_alone {
             self.displaced.seen_versions = std::array::from_fn(version_of);
         }
     }
@@ -92,21 +95,35 @@ impl Keyspace {
     /// Journals the contested headers, and forgets the others once this agent is no longer alone.
     /// The index must reflect all changes so far.
     pub(crate) fn restore_displaced(&mut self) {
-        if self.displaced.headers.is_empty() {
+        if !self.displaced.is_alone {
             return;
         }
         for (db, id) in take(&mut self.displaced.contested) {
             let header = self.displaced.headers.remove(&(db, id));
             header.iter().for_each(|header| self.restore_header(db, id, header));
         }
-        if !self.remembers_headers()
-            && let Displaced { bytes: BYTES_MAX.., has_met_unseen: true, .. } =
-                take(&mut self.displaced)
-        {
+        if !self.remembers_headers() {
+            self.report_unrestored();
+        }
+    }
+
+    /// Forgets the headers, and logs what may have been lost for want of others.
+    fn report_unrestored(&mut self) {
+        let Displaced { bytes, has_met_unseen, .. } = take(&mut self.displaced);
+        let bodies = self.databases.iter().flat_map(|database| database.bodies.values());
+        let headless = bodies.filter(|it| it.owners.is_empty() && !it.is_inherited);
+        if has_met_unseen && bytes >= BYTES_MAX {
             tracing::error!(
                 "while it was alone, this agent expired, flushed or replaced too many restored \
                  collections to keep what other agents had added to them; set `min-members` to \
                  refuse such commands"
+            );
+        } else if has_met_unseen && let count @ 1.. = headless.count() {
+            // Headers do not survive a restart, and only the other agents know which have expired.
+            tracing::warn!(
+                "other agents have elements of {count} Redis collections whose keys are gone; \
+                 unless those had expired, this agent removed them while it was alone, and the \
+                 elements are lost; set `min-members` to refuse such commands"
             );
         }
     }

@@ -348,6 +348,25 @@ fn lone_starter_does_not_overwrite_edits_that_were_packed() {
 }
 
 #[test]
+fn lone_starter_reports_the_collections_that_its_restart_made_it_forget() {
+    for restarts_again in [false, true] {
+        let log = tempfile::NamedTempFile::new().expect("a temporary file");
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().expect("the file"));
+        let _guard = tracing::subscriber::set_default(subscriber.finish());
+        let (mut cluster, [founder, _]) =
+            restore_alone(&["SADD a 0", "SADD b 0"], &["SADD a 1"], Config::default());
+        cluster.call(founder, "FLUSHALL");
+        if restarts_again {
+            let snapshot = cluster.save(founder);
+            restart_from(&mut cluster, founder, &snapshot);
+        }
+        let is_lost = cluster.converge().expect("the agents converge").is_empty();
+        let log = std::fs::read_to_string(log).expect("the log");
+        assert_eq!([is_lost, log.contains("1 Redis collections")], [restarts_again; 2], "{log}");
+    }
+}
+
+#[test]
 fn increments_during_a_merge_never_continue_from_a_lone_starters_value() {
     let (mut cluster, [founder, other]) =
         restore_before_packing(&["HSET h count 0"], &["HSET h count 1000"], None);
