@@ -166,6 +166,7 @@ impl Engine {
         self.run_waiting();
         if !self.extension.is_writing() && self.can_execute() {
             self.keyspace.continue_work();
+            self.step_deletions();
         }
         if !self.extension.is_writing() && self.keyspace.journal_bytes() > 0 {
             self.progress.submitted += 1;

@@ -1,4 +1,4 @@
-//! `WAIT`: confirmations from other agents that they have this agent's writes.
+//! Confirmations from other agents that they have this agent's writes, for `WAIT` and for pacing.
 //!
 //! By the time that a client has a reply, its agent has the write. A `Sync` is delivered after
 //! everything that its sender has, so the response to it confirms that write.
@@ -19,6 +19,10 @@ use crate::leader::Message;
 pub(super) const COMMANDS: &[SessionSpec] =
     &[SessionSpec::with_handler("wait", 3, Categories::CONNECTION, wait)];
 
+/// How long a step of a large deletion waits for the agents to apply the previous ones. One that is
+/// stuck must not keep the memory from being freed.
+const DELETION_WAIT_MAX: Duration = Duration::from_millis(100);
+
 /// The state of confirmations. Each covers all lower numbers.
 #[derive(Debug, Default)]
 pub(super) struct Syncs {
@@ -28,6 +32,8 @@ pub(super) struct Syncs {
     /// The numbers that other agents wait for this one to confirm.
     owed: BTreeMap<MemberId, u64>,
     waiting: Vec<ClientId>,
+    /// The number that the next step of a large deletion waits for, and until when.
+    deletion: (u64, Duration),
 }
 
 impl Syncs {
@@ -68,6 +74,17 @@ impl Engine {
     pub(super) fn confirmations(&self, number: u64) -> usize {
         let confirmed = |member| self.syncs.agents.get(&member).map_or(0, |agent| agent.1);
         self.election.ranked().filter(|&member| confirmed(member) >= number).count()
+    }
+
+    /// Deletes further elements of large collections, at the pace of the slowest agent. The send
+    /// window does not cover a command thread, whose clients would wait behind its backlog.
+    pub(super) fn step_deletions(&mut self) {
+        let (number, until) = self.syncs.deletion;
+        let is_due =
+            self.now >= until || self.confirmations(number) == self.election.ranked().count();
+        if is_due && self.keyspace.delete_some() {
+            self.syncs.deletion = (self.start_sync(), self.now + DELETION_WAIT_MAX);
+        }
     }
 
     /// Sends requests and confirmations, and completes the `WAIT` commands that are done.

@@ -131,7 +131,7 @@ fn check_trims(fill: &[String], trims: &[&str], read: &str) {
             let replies = [trim, read, "TTL k"].map(|command| session.run(command));
             let outcome = ((replies, session.keys.emitted.clone()), session.keys.journal_bytes());
             session.keys.roll_back();
-            session.keys.continue_work();
+            session.keys.delete_some();
             assert_eq!(session.keys.used_bytes(), used, "{trim}");
             outcome
         });

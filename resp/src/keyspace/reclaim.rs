@@ -67,11 +67,11 @@ impl Keyspace {
         true
     }
 
-    /// Journals the next part of the work that is too large for one batch.
+    /// Journals the next part of the work that is too large for one batch, except for
+    /// [deletions](Self::delete_some).
     pub(crate) fn continue_work(&mut self) {
         self.pack_quiet_lists();
         self.unpack_some();
-        self.delete_some();
         for (db, parts) in self.parts.iter_mut().enumerate() {
             while let Some(dead) = parts.take_dead() {
                 dead.for_each(|part| self.journal.delete_hidden(db, part.key()));
@@ -113,7 +113,7 @@ impl Keyspace {
     }
 
     /// Takes one such step. Returns `false` if none is left.
-    fn delete_some(&mut self) -> bool {
+    pub(crate) fn delete_some(&mut self) -> bool {
         let mut databases = self.databases.iter_mut().enumerate();
         let Some((db, id)) = databases.find_map(|(db, it)| Some((db, it.doomed.pop_first()?)))
         else {

@@ -4,8 +4,8 @@ use weft::sim::PeerAt;
 
 use super::cluster::{Cluster, Settings};
 use super::guarantees::partition;
-use super::seconds;
 use super::value::Value::{self, Integer};
+use super::{millis, seconds};
 use crate::bugs::Bug;
 use crate::config::{Config, Eviction};
 use crate::engine::testing::Fleet;
@@ -147,6 +147,17 @@ fn large_trim_deletes_its_elements_between_other_writes() {
     assert!(cluster.entries(agents[0]) > 5_000);
     assert_eq!(cluster.converge().unwrap()["k"].1, ["last".into()]);
     assert_eq!(agents.map(|agent| cluster.entries(agent)), [1; 2]);
+}
+
+#[test]
+fn deletion_steps_slow_down_for_a_follower_that_is_behind() {
+    let (mut cluster, [leader, follower]) = two_agents_with_a_long_list(None);
+    cluster.stall(follower, seconds(5));
+    cluster.call(leader, "LTRIM k -1 -1");
+    cluster.run_for(millis(250));
+    assert!(cluster.entries(follower) > 4_000, "{} entries", cluster.entries(follower));
+    cluster.run_for(seconds(2));
+    assert_eq!(cluster.entries(leader), 1);
 }
 
 #[test]
