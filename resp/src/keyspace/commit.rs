@@ -13,7 +13,7 @@ use super::layout::{Element, Kind, Metadata, header_value};
 use super::record::Record;
 use super::table::{SHARDS, leads_to};
 use super::undo::Step;
-use super::{Keyspace, OpenCollection, millis, witness};
+use super::{Keyspace, OpenCollection, millis};
 use crate::bugs::Bug;
 use crate::config::{DATABASES, Events};
 
@@ -145,10 +145,8 @@ impl Keyspace {
         let Some(body) = self.databases[db].bodies.get_mut(&id) else { return };
         self.undo.record_edits(db, id, &mut body.contents);
         let kind = body.contents.collection.kind();
-        let has_witness = is_restored && packed::len_max(kind) > 0;
         body.contents.drain_edits(|name, element, base| {
-            let witness = has_witness.then(|| witness::tag(base, name));
-            self.journal.edit_with(db, (kind, id), (name, element), witness.as_deref());
+            self.journal.edit_with(db, (kind, id), (name, element), is_restored.then_some(base));
         });
     }
 

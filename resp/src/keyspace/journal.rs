@@ -5,11 +5,12 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use weft::extension::{BatchMark, ELEMENT_PREFIX, HIDDEN_TAG, SetOptions, TTL_MAX, WriteBatch};
 
+use super::collection::packed;
 use super::contents::Contents;
 use super::layout::{Element, Kind, MEMBER_BYTES_MAX, Metadata, VALUE_BYTES_MAX, element_key};
-use super::messages;
 use super::parts::{PART_BYTES, PART_TAG, Stub, part_key};
 use super::record::{NEVER, Record};
+use super::{messages, witness};
 
 const CHECKED: &str = "invariant: commands limit keys, and large elements are split";
 /// Channels belong to no database. Their messages travel in the namespace of this one.
@@ -83,15 +84,17 @@ impl Journal {
         self.edit_with(db, target, (name, element), None);
     }
 
-    /// Like [`edit`](Self::edit), with a [witness](super::witness) tag.
+    /// Like [`edit`](Self::edit). The base of a restored collection gives the entry a [witness].
     pub(super) fn edit_with(
         &mut self,
         db: usize,
         (kind, id): (Kind, u64),
         (name, element): (&[u8], Element<'_>),
-        witness: Option<&[u8]>,
+        restored_base: Option<&[u8]>,
     ) {
-        let key = element_key(id, name);
+        let base = restored_base.filter(|_| packed::len_max(kind) > 0);
+        let (key, witness) = (element_key(id, name), base.map(|base| witness::tag(base, name)));
+        let witness = witness.as_deref();
         match element {
             Element::Value(value)
                 if name.len() > MEMBER_BYTES_MAX || value.len() > VALUE_BYTES_MAX =>
@@ -213,9 +216,16 @@ impl Journal {
         written.expect(CHECKED);
     }
 
-    pub(super) fn write_elements(&mut self, db: usize, id: u64, contents: &Contents) {
-        let target = (contents.collection.kind(), id);
-        contents.for_each_entry(|name, element| self.edit(db, target, name, element));
+    pub(super) fn write_elements(
+        &mut self,
+        db: usize,
+        id: u64,
+        contents: &Contents,
+        is_restored: bool,
+    ) {
+        let (target, base) =
+            ((contents.collection.kind(), id), is_restored.then(|| contents.base()));
+        contents.for_each_entry(|name, element| self.edit_with(db, target, (name, element), base));
     }
 
     pub(super) fn delete_elements(&mut self, db: usize, id: u64, contents: &Contents) {

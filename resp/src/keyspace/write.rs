@@ -186,6 +186,7 @@ impl Keyspace {
         [a, b].into_iter().for_each(|db| self.displace_all(db));
         self.databases.swap(a, b);
         self.undo.record_swap(a, b);
+        let is_alone = !self.retention.inherited.is_zero();
         for db in [a, b] {
             self.touched.database(db);
             self.journal.batch.clear(db);
@@ -193,10 +194,10 @@ impl Keyspace {
             table.iter().for_each(|record| self.journal.write(db, record, false, self.now));
             for (&id, folded) in folded {
                 let base = table.header_of((folded.kind(), id)).map_or(&[][..], Record::base);
-                self.journal.write_elements(db, id, &folded.unfold(base));
+                self.journal.write_elements(db, id, &folded.unfold(base), is_alone);
             }
             for (&id, body) in bodies {
-                self.journal.write_elements(db, id, &body.contents);
+                self.journal.write_elements(db, id, &body.contents, is_alone);
             }
         }
     }
@@ -317,7 +318,7 @@ impl Keyspace {
     fn add_body(&mut self, db: usize, key: &[u8], collection: AnyCollection) -> u64 {
         let (id, mut contents) = (new_id(key, &mut self.rng), Contents::new(collection));
         contents.drain_edits(|_, _, _| {});
-        self.journal.write_elements(db, id, &contents);
+        self.journal.write_elements(db, id, &contents, false);
         self.databases[db].put_body(id, contents);
         self.undo.record(db, || Step::AddedBody(id));
         id

@@ -303,7 +303,8 @@ fn restart_from(cluster: &mut Cluster, agent: PeerAt, snapshot: &Path) -> PeerAt
 }
 
 /// Returns the data after a lone starter's edits have met those that the other agent had packed.
-fn merge_with_packed_edits(restarts_again: bool, bug: Option<Bug>) -> Vec<String> {
+/// It runs `last` after them, and may then restart again.
+fn merge_with_packed_edits(last: &[&str], restarts_again: bool, bug: Option<Bug>) -> Vec<String> {
     let seen = [
         "HSET h changed old kept old large old quiet old removed old".to_owned(),
         "RPUSH l old".to_owned(),
@@ -323,6 +324,7 @@ fn merge_with_packed_edits(restarts_again: bool, bug: Option<Bug>) -> Vec<String
     let edits = ["HSET h added lone changed lone own lone quiet lone removed lone", "HDEL h kept"];
     cluster.pipeline(founder, &edits);
     cluster.pipeline(founder, &[&large, "RPUSH l lone", "ZPOPMIN z 2", "RPUSH long lone"]);
+    cluster.pipeline(founder, last);
     if restarts_again {
         let snapshot = cluster.save(founder);
         founder = restart_from(&mut cluster, founder, &snapshot);
@@ -341,10 +343,10 @@ fn lone_starter_does_not_overwrite_edits_that_were_packed() {
         "long: old new",
         "z: changed 9",
     ];
-    for restarts_again in [false, true] {
-        assert_eq!(merge_with_packed_edits(restarts_again, None), expected);
+    for (last, restarts_again) in [(&[][..], false), (&[], true), (&["SWAPDB 0 1"; 2], false)] {
+        assert_eq!(merge_with_packed_edits(last, restarts_again, None), expected, "{last:?}");
     }
-    assert_ne!(merge_with_packed_edits(false, Some(Bug::TrustsLoneEdits)), expected);
+    assert_ne!(merge_with_packed_edits(&[], false, Some(Bug::TrustsLoneEdits)), expected);
 }
 
 #[test]
