@@ -76,24 +76,31 @@ fn sync_directory(directory: &Path) -> io::Result<()> {
 /// Those of other paths are removed only if they start with `magic`, which identifies them as
 /// Weft's.
 pub fn remove_abandoned(path: &Path, magic: &[u8]) {
+    remove_unless(path, magic, is_open);
+}
+
+fn remove_unless(path: &Path, magic: &[u8], is_open: impl Fn(&OsStr) -> bool) {
     // If the directory is unusable, the caller's next step reports it.
     let Ok(entries) = fs::read_dir(directory_of(path)) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name();
         let Some(target) = target_of(&name) else { continue };
         let is_for_path = path.file_name().is_some_and(|own| own.as_encoded_bytes() == target);
-        // This comes first, because it would also find the descriptor that is opened below.
-        if is_open(&name) {
-            continue;
-        }
         let temporary = entry.path();
-        // The lock lasts until the file is removed, so `create_locked` sees the removal.
-        let Ok(opened) = crate::file::open(&temporary) else { continue };
-        let is_unlocked = (is_for_path || starts_with(&opened, magic))
-            && flock(&opened, FlockOperation::NonBlockingLockShared) != Err(Errno::WOULDBLOCK);
-        if !is_unlocked {
+        let lock = || {
+            crate::file::open(&temporary).ok().filter(|opened| {
+                (is_for_path || starts_with(opened, magic))
+                    && flock(opened, FlockOperation::NonBlockingLockShared)
+                        != Err(Errno::WOULDBLOCK)
+            })
+        };
+        // The search takes milliseconds, which concurrent saves must not spend on each other's
+        // files. It would also find a descriptor that is still open here.
+        if lock().is_none() || is_open(&name) {
             continue;
         }
+        // The lock lasts until the file is removed, so `create_locked` sees the removal.
+        let Some(_locked) = lock() else { continue };
         let file = temporary.display().to_string();
         match fs::remove_file(&temporary) {
             Ok(()) => log::info!("removed {file}, which an interrupted save left behind"),
@@ -161,7 +168,7 @@ mod tests {
             let temporary = File::open(directory.path().join(&names(directory.path())[0]))?;
             let locked = flock(temporary, FlockOperation::NonBlockingLockShared);
             assert_eq!(locked, Err(Errno::WOULDBLOCK));
-            remove_abandoned(&path, b"magic");
+            remove_unless(&path, b"magic", |_| panic!("a locked file needs no search"));
             file.write_all(b"data")
         };
         replace(&path, write).unwrap();
