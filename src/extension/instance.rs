@@ -59,10 +59,10 @@ impl Instance {
         }
     }
 
-    pub(super) fn take_outbox(&mut self, replicas: &mut ReplicaService, now: Instant) {
+    pub(super) fn take_outbox(&mut self, replicas: &mut ReplicaService, node: &Node, now: Instant) {
         let Outbox { followed, batch, messages, overflowed, .. } = take(&mut *self.shared.outbox());
         for namespace in followed {
-            namespace.attach(replicas, (&self.feed, self.followed.len()), now);
+            namespace.attach((replicas, node), (&self.feed, self.followed.len()), now);
             self.followed.push(namespace);
         }
         if let Some(batch) = batch {

@@ -116,7 +116,7 @@ impl ExtensionService {
             self.instances.extend(open.into_iter().map(Instance::new));
             self.update_links(node, now);
         }
-        self.instances.iter_mut().for_each(|instance| instance.take_outbox(replicas, now));
+        self.instances.iter_mut().for_each(|instance| instance.take_outbox(replicas, node, now));
     }
 
     /// Returns the number of extensions.

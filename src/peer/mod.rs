@@ -397,7 +397,7 @@ impl Peer {
                         self.registry.flush(&flush.whole, flush.reason != FlushReason::Joined);
                         self.overtakers.note_flush(&flush);
                     }
-                    self.replicas.handle_flush(&flush, now);
+                    self.replicas.handle_flush(&self.node, &flush, now);
                     Event::Flushed(flush)
                 }
                 Output::Member(event) => {

@@ -64,12 +64,12 @@ impl Followed {
     /// Starts recording the replica's changes in `feed`, under the number `namespace`.
     pub(crate) fn attach(
         &self,
-        service: &mut ReplicaService,
+        (service, node): (&mut ReplicaService, &Node),
         (feed, namespace): (&Arc<Feed>, usize),
         now: Instant,
     ) {
         self.0.storage.followers().add(feed, namespace);
-        service.update(self.name().as_str(), |replica, _| replica.begin_following(now));
+        service.update(self.name().as_str(), |replica, _| replica.begin_following(node, now));
     }
 
     pub(crate) fn detach(&self, feed: &Arc<Feed>) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use weft_proto::event::{Flush, FlushReason};
 use weft_proto::id::{Origin, PeerId};
+use weft_proto::node::Node;
 use weft_proto::time::Instant;
 use weft_proto::wire::record::split_message;
 use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
@@ -376,7 +377,7 @@ impl Replica {
     }
 
     /// Handles a flush, which means that records were or may have been lost.
-    pub(in crate::replicated) fn handle_flush(&mut self, flush: &Flush, now: Instant) {
+    pub(in crate::replicated) fn handle_flush(&mut self, node: &Node, flush: &Flush, now: Instant) {
         let name = self.shared.name.as_str();
         let is_affected = !flush.whole.everywhere().is_empty()
             || flush.whole.within().any(|(touched, _)| touched.as_str() == name);
@@ -397,7 +398,9 @@ impl Replica {
             self.context.insert((lost.origin, lost.lo.0, lost.hi.0));
         }
         // A replica that received the records has their effect. They may have ended a group.
-        self.groups.clear();
+        if self.is_ordered {
+            self.groups.start_over(node);
+        }
         self.schedule_rounds(now);
     }
 }

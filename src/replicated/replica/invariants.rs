@@ -23,7 +23,7 @@ impl Replica {
             assert_eq!(boot, Some(round.responder.boot), "a round's responder must be a member");
             assert_eq!(round.number, self.round_number, "only the latest round may run");
         }
-        assert!(self.is_ordered || self.groups.is_empty(), "groups need ordered records");
+        assert!(self.is_ordered || self.groups.open.is_empty(), "groups need ordered records");
         assert!(
             !self.pending.hashes.is_empty() || self.pending.clears + self.pending.bytes == 0,
             "only pending writes may reserve capacity"

@@ -186,6 +186,7 @@ impl Replica {
     ) {
         if it.is_ordered && !self.is_ordered {
             self.is_ordered = true;
+            self.groups.start_over(node);
             self.replicas().for_each(|peer| self.announce_patches(node, peer, now));
         }
         self.lifecycle.met.linked |= it.awaits_region;

@@ -45,7 +45,7 @@ use weft_proto::wire::value::{RecordRange, VERSION_MAX, ValueRecord};
 use self::acks::Acks;
 pub(super) use self::apply::Delivery;
 use self::compatibility::Mismatch;
-use self::groups::OpenGroups;
+use self::groups::Groups;
 use self::pruning::Pruning;
 use self::verify::Unverified;
 use super::anti_entropy::round::Round;
@@ -256,7 +256,7 @@ pub(super) struct Replica {
     pub(super) is_ordered: bool,
     /// Whether the other replicas have yet to be told of a change in the announcement.
     must_announce: bool,
-    groups: OpenGroups,
+    groups: Groups,
     /// The marker that ended the latest group.
     group_end: Option<Dot>,
     /// Whether `changed_hashes` has keys of records that arrived earlier.
@@ -324,7 +324,7 @@ impl Replica {
             rebuilds: Vec::new(),
             is_ordered: false,
             must_announce: false,
-            groups: OpenGroups::new(),
+            groups: Groups::default(),
             group_end: None,
             has_applied_group: false,
             changed_hashes: Vec::new(),
@@ -460,8 +460,11 @@ impl Replica {
     }
 
     /// Prepares for an extension that follows the namespace.
-    pub(super) const fn begin_following(&mut self, now: Instant) {
-        self.must_announce |= !self.is_ordered;
+    pub(super) fn begin_following(&mut self, node: &Node, now: Instant) {
+        if !self.is_ordered {
+            self.must_announce = true;
+            self.groups.start_over(node);
+        }
         (self.is_ordered, self.expire_at, self.wake_at) = (true, now, now);
     }
 
@@ -608,7 +611,7 @@ impl Replica {
             self.drop_bystanders(node);
             has_work = !self.adopt_previous_generations(node);
             self.spares.release_if_idle();
-            self.drop_abandoned_groups(node);
+            self.drop_abandoned_groups(node, now);
             self.review_expired_shares(node, now);
         }
         self.unverified.prune(now, |peer| self.members.contains_key(&peer));

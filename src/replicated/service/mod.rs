@@ -470,8 +470,8 @@ impl ReplicaService {
         is_plain
     }
 
-    pub(crate) fn handle_flush(&mut self, flush: &Flush, now: Instant) {
-        self.update_all(|replica| replica.handle_flush(flush, now));
+    pub(crate) fn handle_flush(&mut self, node: &Node, flush: &Flush, now: Instant) {
+        self.update_all(|replica| replica.handle_flush(node, flush, now));
     }
 
     pub(crate) fn members_changed(&mut self, node: &Node, now: Instant) {
