@@ -44,6 +44,8 @@ pub(crate) enum Bug {
     KeepsRank,
     /// Reads locally although the leader's replies reflect values that it has yet to copy.
     ReadsWhileBehind,
+    /// Serves reads before it has the writes that were in flight during its copy.
+    ServesTornCopy,
     /// Serves reads and keeps client caches beyond the staleness bound.
     IgnoresStaleness,
     /// Commits to a strong database without comparing the revisions that were read.

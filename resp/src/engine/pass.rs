@@ -23,6 +23,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The size of the journal at which further writes wait for the batch in flight.
 const JOURNAL_BYTES_MAX: usize = 1 << 20;
+/// How long a starting agent waits for the horizon, which a silent member holds back.
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 /// How long a stopping agent waits for its consumers. They need a few round trips, but may be slow
 /// to get the processor.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,6 +41,8 @@ const FAREWELL_ROUNDS: u8 = 2;
 pub(super) struct Progress {
     is_open: bool,
     pub(super) is_loaded: bool,
+    /// When the index was first built, until it has the writes that were in flight then.
+    copied_at: Option<Duration>,
     /// The numbers of the last batch that was submitted, and of the last that is complete.
     submitted: u64,
     pub(super) completed: u64,
@@ -78,7 +82,7 @@ struct Leaving {
 
 impl Progress {
     pub(super) const fn is_serving(&self) -> bool {
-        self.is_loaded && self.refusal.is_none()
+        self.is_loaded && self.copied_at.is_none() && self.refusal.is_none()
     }
 
     pub(super) const fn is_stopping(&self) -> bool {
@@ -144,6 +148,7 @@ impl Engine {
             self.complete_batch();
         }
         update.events.into_iter().for_each(|event| self.handle_event(event));
+        self.finish_loading(update.horizon);
         self.election.set_unreachable(&update.unreachable, now);
         self.step_election();
         self.choose_packing(update.spans_regions);
@@ -432,9 +437,26 @@ impl Engine {
             });
             self.announce_changes(None);
         }
-        self.agreement.is_inheriting |= !self.progress.is_loaded;
-        self.progress.is_loaded = true;
+        if !self.progress.is_loaded {
+            (self.agreement.is_inheriting, self.progress.is_loaded) = (true, true);
+            // A new deployment has copied nothing, and need not wait.
+            self.progress.copied_at =
+                (self.keyspace.used_bytes() > 0).then(|| self.extension.now());
+        }
         self.compare_regions();
+    }
+
+    /// Ends loading once the index is whole. The copy and the scan of the replicas each take their
+    /// entries at different moments, and the other agents' records complete those transactions.
+    fn finish_loading(&mut self, horizon: Option<Duration>) {
+        let is_alone = !self.progress.is_discovering && self.election.members().next().is_none();
+        let (now, is_current) = (self.now, self.is_current());
+        self.progress.copied_at.take_if(|&mut at| {
+            is_alone
+                || is_current && horizon > Some(at)
+                || now >= at + CATCH_UP_MAX
+                || Bug::ServesTornCopy.is(self.election.bug)
+        });
     }
 
     fn complete_batch(&mut self) {

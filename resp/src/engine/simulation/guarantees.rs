@@ -106,6 +106,8 @@ fn partition_gives_a_lock_two_owners_and_loses_increments() {
         assert_eq!(cluster.call(agent, &format!("SET lock {name} NX")), "OK".into());
         assert_eq!(cluster.call(agent, "INCR counter"), Integer(1));
         assert_eq!(cluster.call(agent, &format!("SADD set {name}")), Integer(1));
+        // Only the wall clock orders the two sides, in milliseconds.
+        cluster.run_for(millis(2));
     }
     assert_eq!(converged(&mut cluster, "counter"), "1".into());
     assert_eq!(cluster.call(leader, "SMEMBERS set").items(), ["b".into()]);
@@ -160,6 +162,7 @@ fn rust_peer_write_resolves_by_last_writer_wins() {
     // The increment has not seen this write, and replaces it.
     cluster.isolate(&[peer]);
     set(&mut cluster, "20");
+    cluster.run_for(millis(2));
     assert_eq!(cluster.call(follower, "INCR counter"), Integer(11));
     assert_eq!(converged(&mut cluster, "counter"), "11".into());
     assert_eq!(values.get("counter").unwrap().unwrap(), b"11");

@@ -3,7 +3,7 @@
 use weft::sim::{Draw, PeerAt};
 
 use super::cluster::{Cluster, Settings};
-use super::guarantees::{converged, three_agents, write_everywhere};
+use super::guarantees::{converged, partition, three_agents, write_everywhere};
 use super::races::assert_safeguard_works;
 use super::value::Value::{Integer, Null};
 use super::{millis, seconds};
@@ -99,6 +99,49 @@ fn incomplete_transaction_is_lost_whole_with_its_leader_or_completed_after_a_par
         assert_eq!(cluster.call(follower, "DBSIZE"), Integer(expected as i64));
         assert_eq!(replica.state().entries, expected);
     }
+}
+
+#[test]
+fn follower_keeps_up_after_it_has_repaired_a_transaction_out_of_order() {
+    for seed in 0..8 {
+        let mut cluster = Cluster::new(seed, 3, Settings::default());
+        let [leader, follower, other] = cluster.by_role().try_into().expect("three agents");
+        write_everywhere(&mut cluster, leader, "SET warm 1");
+        partition(&mut cluster, follower);
+        let pairs = String::from_iter((0..300).map(|key| format!(" {key} {key}")));
+        cluster.pipeline(leader, &vec![format!("MSET{pairs}"); 4]);
+        let links = cluster.sim.links_mut();
+        (links.held, links.held_by) = (0.5, millis(20));
+        // The records of an agent that counts as down are applied as they arrive.
+        cluster.cut(follower, other, false);
+        cluster.cut(other, follower, false);
+        cluster.run_for(seconds(5));
+        cluster.converge().expect("the agents converge");
+        cluster.pipeline(leader, &["SET later 1", "WAIT 2 0"]);
+        assert_eq!(cluster.call(follower, "GET later"), "1".into(), "seed {seed}");
+    }
+}
+
+#[test]
+fn joining_agent_shows_no_part_of_a_transaction() {
+    assert_safeguard_works(Bug::ServesTornCopy, reads_whole_after_joining);
+}
+
+fn reads_whole_after_joining(settings: Settings) -> bool {
+    let (mut cluster, [leader, ..]) = three_agents(settings);
+    let keys = String::from_iter((0..200).map(|key| format!(" {key}")));
+    let (writer, joiner, padding) = (cluster.connect(leader), cluster.start(3), "-".repeat(300));
+    // The copy takes several round trips, and overtakes the leader's records.
+    (0..3).for_each(|host| cluster.sim.delay(host, 3, millis(10)));
+    cluster.sim.delay(cluster.sim.host(leader), 3, millis(300));
+    let replies = (0..500).map(|round| {
+        let pairs = String::from_iter((0..200).map(|key| format!(" {key} {round}{padding}")));
+        cluster.send(writer, &format!("MSET{pairs}"));
+        cluster.run_for(millis(20));
+        cluster.call(joiner, &format!("MGET{keys}"))
+    });
+    let reads = replies.filter(|reply| !reply.is_error("LOADING")).take(5);
+    reads.filter(|reply| reply.items().iter().all(|it| *it == reply.items()[0])).count() == 5
 }
 
 #[test]

@@ -111,11 +111,19 @@ impl Run {
         self.history.failures.push((agent, self.cluster.now()));
     }
 
+    fn completed(&self) -> usize {
+        self.history.operations.iter().filter(|it| it.reply().is_some()).count()
+    }
+
     /// Ends the workload, waits for the agents to converge, and checks what the clients saw.
     pub(super) fn finish(&mut self) -> Violations {
         self.cluster.heal();
         self.settle();
         self.work_into_burst(0..100);
+        // In a short run, the clients may have spent most of their time waiting for a stall to end.
+        if self.completed() < COMPLETED_MIN {
+            self.work_into_burst(2_000..3_000);
+        }
         self.is_draining = true;
         self.work_until("all replies arrive", |run| {
             run.clients.iter().all(|c| c.next_at().is_some())
@@ -137,7 +145,7 @@ impl Run {
         );
         violations.extend(self.history.alarm.take().map(|alarm| (Property::Healthy, alarm)));
         violations.extend(check_validity(&mut self.cluster));
-        let completed = self.history.operations.iter().filter(|o| o.reply().is_some()).count();
+        let completed = self.completed();
         assert!(completed >= COMPLETED_MIN, "only {completed} operations completed");
         self.cluster.sim.check_invariants();
         violations

@@ -87,7 +87,7 @@ fn small_collection_is_one_entry_unless_a_released_agent_must_read_it() {
     cluster.run_for(seconds(5));
     cluster.start(cluster.sim.host(released));
     cluster.run_for(seconds(10));
-    write_everywhere(&mut cluster, agents[0], "HSET h c 3");
+    assert_eq!(cluster.pipeline(agents[0], &["HSET h c 3", "WAIT 3 0"])[1], Integer(3));
     assert_eq!(cluster.entries(agents[2]), 10);
 }
 
