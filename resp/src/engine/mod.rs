@@ -245,6 +245,7 @@ impl Engine {
         admin::warn_of_unknown_commands(&config.users);
         let (mut rng, now) = (fastrand::Rng::with_seed(seed), extension.now());
         let mut keyspace = Keyspace::new(rng.u64(..));
+        keyspace.push_offset = seed as u16 | 1;
         keyspace.limits.value_bytes = config.max_request_bytes.min(MESSAGE_BYTES_MAX);
         Self {
             keyspace,
@@ -320,7 +321,7 @@ impl Engine {
                 .cloned()
                 .chain(self.keyspace.fallback_finding())
                 .chain(self.format_finding())
-                .chain(self.keyspace.stream_conflict())
+                .chain(self.keyspace.conflicts())
                 .collect(),
             ..self.counters.clone()
         }

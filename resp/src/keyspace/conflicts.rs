@@ -1,4 +1,4 @@
-//! Reports stream entries that were lost because two leaders used the same IDs.
+//! Reports the elements that were lost in a conflict between two leaders.
 
 use weft::text::excerpt;
 use weft::{Finding, Severity};
@@ -14,15 +14,26 @@ const LOG_INTERVAL_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub(super) struct Conflicts {
     count: u64,
-    latest: Option<Finding>,
-    reported_until: u64,
+    /// The latest finding of each kind, and until when it is reported.
+    stream: Option<(Finding, u64)>,
+    lone_start: Option<(Finding, u64)>,
     next_log_at: u64,
 }
 
 impl Keyspace {
-    /// Returns the finding for the latest loss, if that was recent.
-    pub(crate) fn stream_conflict(&self) -> Option<Finding> {
-        self.conflicts.latest.as_ref().filter(|_| self.now < self.conflicts.reported_until).cloned()
+    /// Returns the findings for recent losses.
+    pub(crate) fn conflicts(&self) -> impl Iterator<Item = Finding> {
+        let all = self.conflicts.stream.iter().chain(&self.conflicts.lone_start);
+        all.filter(|&&(_, until)| self.now < until).map(|(finding, _)| finding.clone())
+    }
+
+    /// Notes that this agent cannot undo what it did to other agents' elements while it was alone.
+    pub(super) fn report_lone_start(&mut self, message: String) {
+        let remedy = "write the affected keys again, and set --min-members so that an agent does not \
+                      serve alone";
+        let finding = Finding::new("redis_lone_start", Severity::Warning, message, remedy);
+        tracing::warn!("{finding}");
+        self.conflicts.lone_start = Some((finding, self.now + REPORTED_MS));
     }
 
     /// Notes that the stream with this collection ID has lost the entry `lost`.
@@ -45,6 +56,6 @@ impl Keyspace {
             conflicts.next_log_at = self.now + LOG_INTERVAL_MS;
             tracing::warn!("{finding}");
         }
-        (conflicts.latest, conflicts.reported_until) = (Some(finding), self.now + REPORTED_MS);
+        conflicts.stream = Some((finding, self.now + REPORTED_MS));
     }
 }

@@ -62,6 +62,18 @@ impl Displaced {
             self.contested.extend(ids.filter(|it| self.headers.contains_key(it)));
         }
     }
+
+    /// Notes an entry of another peer. If that is a remembered header, it has won against this
+    /// agent's write, and must keep its TTL.
+    #[inline]
+    pub(super) fn yield_to(&mut self, db: usize, entry: &Entry) {
+        if !self.headers.is_empty()
+            && let Some(id) = entry.value().first_chunk().copied().map(u64::from_be_bytes)
+            && self.headers.get(&(db, id)).is_some_and(|header| header.key() == entry.key())
+        {
+            self.headers.remove(&(db, id));
+        }
+    }
 }
 
 impl Keyspace {
@@ -99,36 +111,41 @@ impl Keyspace {
             return;
         }
         for (db, id) in take(&mut self.displaced.contested) {
-            let header = self.displaced.headers.remove(&(db, id));
-            header.iter().for_each(|header| self.restore_header(db, id, header));
+            if let Some(header) = self.displaced.headers.remove(&(db, id))
+                && !self.restore_header(db, id, &header)
+            {
+                self.displaced.headers.insert((db, id), header);
+            }
         }
         if !self.remembers_headers() {
             self.report_unrestored();
         }
     }
 
-    /// Forgets the headers, and logs what may have been lost for want of others.
+    /// Forgets the headers, and reports what may have been lost for want of others.
     fn report_unrestored(&mut self) {
         let Displaced { bytes, has_met_unseen, .. } = take(&mut self.displaced);
         let bodies = self.databases.iter().flat_map(|database| database.bodies.values());
-        let headless = bodies.filter(|it| it.owners.is_empty() && !it.is_inherited);
+        let headless =
+            bodies.filter(|it| it.owners.is_empty() && !it.is_inherited && !it.is_empty());
         if has_met_unseen && bytes >= BYTES_MAX {
-            tracing::error!(
-                "while it was alone, this agent expired, flushed or replaced too many restored \
-                 collections to keep what other agents had added to them; set `min-members` to \
-                 refuse such commands"
+            self.report_lone_start(
+                "while it was alone, this agent expired, flushed or replaced too many restored Redis \
+                 collections to keep what other agents had added to them"
+                    .to_owned(),
             );
         } else if has_met_unseen && let count @ 1.. = headless.count() {
             // Headers do not survive a restart, and only the other agents know which have expired.
-            tracing::warn!(
-                "other agents have elements of {count} Redis collections whose keys are gone; \
-                 unless those had expired, this agent removed them while it was alone, and the \
-                 elements are lost; set `min-members` to refuse such commands"
-            );
+            self.report_lone_start(format!(
+                "other agents have elements of {count} Redis collections that no key names; unless \
+                 their keys had expired, this agent removed or replaced them while it was alone, \
+                 and the elements are lost"
+            ));
         }
     }
 
-    fn restore_header(&mut self, db: usize, id: u64, header: &Record) {
+    /// Writes a header again. Returns `false` if it is not needed yet.
+    fn restore_header(&mut self, db: usize, id: u64, header: &Record) -> bool {
         let (key, database) = (header.key(), &self.databases[db]);
         let current = database.table.get(key);
         let same = current.filter(|it| it.collection() == header.collection());
@@ -138,12 +155,14 @@ impl Keyspace {
             || is_renamed
             || same.is_some_and(|it| it.deadline >= header.deadline)
         {
-            return;
+            return true;
         }
-        let lacks_parts = header.metadata().kind == Kind::LargeString
-            && database.bodies.get(&id).is_none_or(Body::is_empty);
-        if lacks_parts || current.is_some_and(|it| it.version() > self.displaced.seen_versions[db])
-        {
+        let is_empty = same.is_none() && database.bodies.get(&id).is_none_or(Body::is_empty);
+        // The others have only removed elements.
+        if is_empty && header.metadata().kind != Kind::LargeString {
+            return false;
+        }
+        if is_empty || current.is_some_and(|it| it.version() > self.displaced.seen_versions[db]) {
             if same.is_none() {
                 tracing::warn!(
                     db,
@@ -152,7 +171,7 @@ impl Keyspace {
                      that other agents had made to it"
                 );
             }
-            return;
+            return true;
         }
         let value = same.unwrap_or(header).value();
         let record = Record::owned(key, value, header.metadata(), header.deadline);
@@ -163,6 +182,7 @@ impl Keyspace {
             .into_iter()
             .for_each(|it| self.delete_orphan(db, it.1));
         self.journal.batch.end_group();
+        true
     }
 
     fn remembers_headers(&self) -> bool {

@@ -153,6 +153,9 @@ pub(crate) struct Keyspace {
     /// Copies of the packed collections that the current command has read, by database and ID.
     unpacked: FrozenBTreeMap<(usize, u64), Box<AnyCollection>>,
     pub(crate) packing: Packing,
+    /// Sets this leader's pushes to lists apart from those of a rival. Random and odd, so that the
+    /// positions of two runs of pushes rarely meet.
+    pub(crate) push_offset: u16,
     busy_lists: BusyLists,
     conflicts: Conflicts,
     /// The shard whose collections are unpacked next, if none may be packed.
@@ -216,6 +219,7 @@ impl Keyspace {
             open: Vec::new(),
             unpacked: FrozenBTreeMap::new(),
             packing: Packing::default(),
+            push_offset: 0,
             busy_lists: BusyLists::default(),
             conflicts: Conflicts::default(),
             next_unpacked: 0,

@@ -39,6 +39,9 @@ impl Keyspace {
             let db = change.namespace;
             match &change.kind {
                 ChangeKind::Set(entry, _) => {
+                    if !change.is_own {
+                        self.displaced.yield_to(db, entry);
+                    }
                     let is_pending = is_effective && !self.replay_part(db, entry);
                     self.observe(db, (entry, true), is_pending);
                 }

@@ -336,7 +336,12 @@ impl Keyspace {
             let had_entries = body.contents.has_entries();
             self.open.push(OpenCollection { db, id, key: key.into(), is_new, had_entries });
         }
-        let collection = C::downcast_mut(&mut self.databases[db].bodies[&id].contents.collection)?;
+        let has_rival = C::KIND == Kind::List && !self.is_sole_writer(db, id);
+        let collection = &mut self.databases[db].bodies[&id].contents.collection;
+        if let AnyCollection::List(list) = collection {
+            list.push_offset = if has_rival { self.push_offset } else { 0 };
+        }
+        let collection = C::downcast_mut(collection)?;
         if self.undo.covers(db) {
             collection.log_mut().keep_reversals();
         }

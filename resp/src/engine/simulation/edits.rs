@@ -174,6 +174,20 @@ fn large_trim_in_a_partition_keeps_the_other_sides_items() {
 }
 
 #[test]
+fn pushes_of_two_leaders_take_different_places() {
+    let (mut cluster, [leader, alone]) = two_agents(Settings::default());
+    cluster.call(alone, "RPUSH k first");
+    partition(&mut cluster, alone);
+    for (agent, name) in [(leader, "a"), (alone, "b")] {
+        cluster.call(agent, &format!("RPUSH k {name}1 {name}2"));
+    }
+    let mut items = cluster.converge().unwrap()["k"].1.clone();
+    items[1..3].sort();
+    items[3..].sort();
+    assert_eq!(items, ["first", "a1", "b1", "a2", "b2"].map(Value::from));
+}
+
+#[test]
 fn edits_of_a_large_string_reach_followers_and_their_watches() {
     let (mut cluster, [leader, follower]) = two_agents(Settings::default());
     let mut model = "-".repeat(1_090_000);

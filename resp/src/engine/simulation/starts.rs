@@ -315,6 +315,7 @@ fn merge_with_packed_edits(last: &[&str], restarts_again: bool, bug: Option<Bug>
         "HSET h added new changed new kept new large new",
         "HDEL h removed",
         "RPUSH l new",
+        "LSET l 0 new",
         "ZINCRBY z 8 changed",
         "LTRIM long -1 -1",
         "RPUSH long new",
@@ -324,6 +325,7 @@ fn merge_with_packed_edits(last: &[&str], restarts_again: bool, bug: Option<Bug>
     let edits = ["HSET h added lone changed lone own lone quiet lone removed lone", "HDEL h kept"];
     cluster.pipeline(founder, &edits);
     cluster.pipeline(founder, &[&large, "RPUSH l lone", "ZPOPMIN z 2", "RPUSH long lone"]);
+    cluster.call(founder, "LSET l 0 lone");
     cluster.pipeline(founder, last);
     if restarts_again {
         let snapshot = cluster.save(founder);
@@ -339,8 +341,8 @@ fn merge_with_packed_edits(last: &[&str], restarts_again: bool, bug: Option<Bug>
 fn lone_starter_does_not_overwrite_edits_that_were_packed() {
     let expected = [
         "h: added new changed new kept new large new own lone quiet lone",
-        "l: old new",
-        "long: old new",
+        "l: new new lone",
+        "long: old new lone",
         "z: changed 9",
     ];
     for (last, restarts_again) in [(&[][..], false), (&[], true), (&["SWAPDB 0 1"; 2], false)] {
@@ -351,20 +353,54 @@ fn lone_starter_does_not_overwrite_edits_that_were_packed() {
 
 #[test]
 fn lone_starter_reports_the_collections_that_its_restart_made_it_forget() {
-    for restarts_again in [false, true] {
-        let log = tempfile::NamedTempFile::new().expect("a temporary file");
-        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().expect("the file"));
-        let _guard = tracing::subscriber::set_default(subscriber.finish());
-        let (mut cluster, [founder, _]) =
+    for (command, restarts_again) in [("FLUSHALL", false), ("FLUSHALL", true), ("SET a b", true)] {
+        let (mut cluster, [mut founder, _]) =
             restore_alone(&["SADD a 0", "SADD b 0"], &["SADD a 1"], Config::default());
-        cluster.call(founder, "FLUSHALL");
+        cluster.call(founder, command);
         if restarts_again {
             let snapshot = cluster.save(founder);
-            restart_from(&mut cluster, founder, &snapshot);
+            founder = restart_from(&mut cluster, founder, &snapshot);
         }
-        let is_lost = cluster.converge().expect("the agents converge").is_empty();
-        let log = std::fs::read_to_string(log).expect("the log");
-        assert_eq!([is_lost, log.contains("1 Redis collections")], [restarts_again; 2], "{log}");
+        cluster.converge().expect("the agents converge");
+        let is_lost = cluster.call(founder, "SISMEMBER a 1") != Integer(1);
+        let is_reported = cluster.reports(founder, "redis_lone_start");
+        assert_eq!([is_lost, is_reported], [restarts_again; 2], "{command}");
+    }
+}
+
+#[test]
+fn lone_starter_keeps_its_replacement_if_the_others_have_added_nothing() {
+    for unseen in [&["SREM k a"][..], &["SADD k c", "SREM k c"]] {
+        let (mut cluster, [founder, other]) =
+            restore_alone(&["SADD k a b"], unseen, Config::default());
+        cluster.call(founder, "SUNIONSTORE k k");
+        cluster.converge().expect("the agents converge");
+        assert_eq!(cluster.call(other, "SISMEMBER k b"), Integer(1), "{unseen:?}");
+    }
+}
+
+#[test]
+fn lone_starter_does_not_undo_the_ttl_that_has_replaced_its_own() {
+    let unseen = ["HSET k new 1", "EXPIRE k 8000", "EXPIRE k 9000"];
+    let seen = [vec!["HSET k old 1".to_owned()], fill()].concat();
+    let (mut cluster, [founder, other]) = restore_alone(&seen, &unseen, Config::default());
+    cluster.call(founder, "EXPIRE k 500");
+    cluster.converge().expect("the agents converge");
+    assert!(cluster.call(other, "TTL k").number() > 8_000);
+}
+
+#[test]
+fn lone_starter_loses_no_job_that_it_moves_or_pushes() {
+    let seen = ["RPUSH waiting a b", "RPUSH active c", "RPUSH drained d e"];
+    let unseen = ["RPUSH active f", "LPUSH active g", "LPOP drained"];
+    let (mut cluster, [founder, other]) = restore_alone(&seen, &unseen, Config::default());
+    let moves = ["LMOVE waiting active LEFT RIGHT", "LMOVE waiting active LEFT LEFT"];
+    cluster.pipeline(founder, &moves);
+    cluster.pipeline(founder, &["LPOP drained 2", "RPUSH drained h"]);
+    cluster.converge().expect("the agents converge");
+    for (key, jobs) in [("active", "abcfg"), ("drained", "h")] {
+        let sorted = cluster.call(other, &format!("SORT {key} ALPHA"));
+        assert_eq!(String::from_iter(sorted.items().iter().map(Value::text)), jobs);
     }
 }
 

@@ -13,8 +13,8 @@ use super::items::Items;
 /// The position of a list's first item, with equal space on both sides.
 const ORIGIN: u64 = 1 << 63;
 
-/// The distance between pushed items. It allows 16 insertions at one point before any item moves,
-/// and 2^47 pushes in one direction before the whole list is renumbered.
+/// The least distance between pushed items. It allows 16 insertions at one point before any item moves,
+/// and 2^46 pushes in one direction before the whole list is renumbered.
 const GAP: u64 = 1 << 16;
 
 /// One end of a list.
@@ -29,6 +29,8 @@ pub(crate) enum End {
 pub(crate) struct List {
     items: Items,
     log: EditLog,
+    /// A further distance for pushes, so that two leaders do not choose the same positions.
+    pub(in crate::keyspace) push_offset: u16,
 }
 
 impl List {
@@ -143,10 +145,11 @@ impl List {
 
     /// Returns the position for a push, unless the positions at that end are exhausted.
     fn position_beyond(&self, end: End) -> Option<u64> {
+        let offset = u64::from(self.push_offset);
         match (self.position_at(end), end) {
-            (None, _) => Some(ORIGIN),
-            (Some(first), End::Left) => first.checked_sub(GAP),
-            (Some(last), End::Right) => last.checked_add(GAP),
+            (None, _) => Some(ORIGIN + offset),
+            (Some(first), End::Left) => first.checked_sub(GAP + offset),
+            (Some(last), End::Right) => last.checked_add(GAP + offset),
         }
     }
 
