@@ -96,11 +96,13 @@ impl Estimate {
         };
         let (before, limit) = (target.info.used(), now.limit().unwrap_or(0));
         let extrapolated = before + ((now.used() - before).max(0) as f64 / done) as i64;
-        let needed = Some(before + self.peak).filter(|&it| it > limit).unwrap_or(extrapolated);
-        let shortage = shortage(target, limit, needed.max(limit));
+        let planned = Some(before + self.peak).filter(|&it| it > limit);
+        let basis =
+            if planned.is_some() { "" } else { "if the other keys are like those so far, " };
+        let shortage = shortage(target, limit, planned.unwrap_or(extrapolated).max(limit));
         Failure::new(
             NEGATIVE,
-            format!("the copy stopped, because {} {event}: {shortage}", target.name),
+            format!("the copy stopped, because {} {event}: {basis}{shortage}", target.name),
         )
     }
 }

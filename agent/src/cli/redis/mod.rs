@@ -45,9 +45,9 @@ fn examples(lines: &[&str]) -> String {
 /// A URL is `redis://[[USER:]PASSWORD@]HOST:PORT[/DB]`, `rediss://...` or `unix:PATH[?db=DB]`.
 /// Percent-encode special characters in the password, or put it in REDISCLI_AUTH. The options
 /// `username` and `password` work too, and one that may select other data is refused. Set
-/// SSL_CERT_FILE for a private certificate authority or a self-signed certificate. The source's
-/// user needs `+@read +info +select`. Redis Cluster, Sentinel and client certificates are not
-/// supported.
+/// SSL_CERT_FILE for a private certificate authority or a self-signed certificate. A server whose
+/// own certificate is an authority in that file is accepted under any host name. The source's user
+/// needs `+@read +info +select`. Redis Cluster, Sentinel and client certificates are not supported.
 ///
 /// A large key is held in memory and first built as weft-copy:ID, which expires two minutes after
 /// an interruption. The command waits up to 30 s for a server that is unreachable or loading. It

@@ -239,6 +239,9 @@ impl Server {
 pub(super) fn describe(error: &RedisError) -> String {
     match error.to_string() {
         _ if error.is_timeout() => "the server does not answer".to_owned(),
+        _ if error.kind() == redis::ErrorKind::Parse => {
+            "its reply is not in the Redis protocol".to_owned()
+        }
         text if text.contains("CertificateRequired") => {
             "the server requires a client certificate, which needs a TLS tunnel or \
              `tls-auth-clients optional`"

@@ -88,6 +88,11 @@ impl ConnectionLike for TlsConnection {
 }
 
 fn config() -> io::Result<ClientConfig> {
+    let file = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty());
+    let file = file.map(CertificateDer::pem_file_iter).transpose().map_err(|error| {
+        io::Error::other(format!("cannot read the file that SSL_CERT_FILE names: {error}"))
+    })?;
+    let pinned = file.into_iter().flatten().map_while(Result::ok).collect();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     #[expect(deprecated, reason = "the alternative, aws-lc, is a large C library")]
@@ -96,8 +101,6 @@ fn config() -> io::Result<ClientConfig> {
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
             .build()
             .map_err(|_| io::Error::other("no trusted certificate could be read"))?;
-    let file = std::env::var_os("SSL_CERT_FILE").map(CertificateDer::pem_file_iter);
-    let pinned = file.into_iter().flatten().flatten().map_while(Result::ok).collect();
     Ok(ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?

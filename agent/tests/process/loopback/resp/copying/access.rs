@@ -65,7 +65,8 @@ fn self_signed_certificate_is_accepted_if_trusted_and_current() {
     let mut sides = Sides::start("redis-server");
     repeat(&mut sides.redis, 1, "SELECT 1;SET k v;HSET h f v;CONFIG SET requirepass secret");
     let directory = sides.server.directory().to_owned();
-    let [own, expired] = ["own", "expired"].map(|it| directory.join(it).display().to_string());
+    let [own, expired, missing] =
+        ["own", "expired", "missing"].map(|it| directory.join(it).display().to_string());
     for (name, age) in [("own", "-1d"), ("expired", "-90d")] {
         let args = format!(
             "-f {age} openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
@@ -83,6 +84,7 @@ fn self_signed_certificate_is_accepted_if_trusted_and_current() {
         (&signed.cert, &signed.key, &own, "127.0.0.1", Some("UnknownIssuer")),
         (&own, "own.key", &own, "127.0.0.1", None),
         (&own, "own.key", &expired, "127.0.0.1", Some("self-signed")),
+        (&own, "own.key", &missing, "127.0.0.1", Some("cannot read the file")),
         (&expired, "expired.key", &expired, "127.0.0.1", Some("expired")),
     ] {
         let files = format!("tls-cert-file {cert} tls-key-file {key}");
