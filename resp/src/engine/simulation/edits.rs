@@ -30,24 +30,34 @@ fn used_bytes(cluster: &mut Cluster, agent: PeerAt) -> i64 {
     on_hashes(cluster, agent, "MEMORY USAGE $").iter().map(Value::number).sum()
 }
 
+/// Crashes the follower, and perhaps restarts the leader from a snapshot. Returns the agent left.
+fn leave_alone(
+    cluster: &mut Cluster,
+    [mut leader, follower]: [PeerAt; 2],
+    restarts: bool,
+) -> PeerAt {
+    let snapshot = cluster.save(leader);
+    cluster.crash(follower);
+    if restarts {
+        cluster.crash(leader);
+        cluster.settings.snapshot = Some(snapshot.to_path_buf());
+        leader = cluster.start(cluster.sim.host(leader));
+        cluster.settings.snapshot = None;
+    }
+    cluster.run_for(seconds(15));
+    leader
+}
+
 #[test]
 fn edited_hashes_still_fit_after_a_crash_or_restart() {
     for (eviction, restarts) in [(Eviction::AllKeysLru, false), (Eviction::NoEviction, true)] {
         let mut settings = Settings::default();
         (settings.config.max_memory, settings.config.eviction) = (Some(100_000), eviction);
-        let (mut cluster, [mut leader, follower]) = two_agents(settings);
+        let (mut cluster, [leader, follower]) = two_agents(settings);
         let fields = String::from_iter((0..10).map(|field| format!(" field{field} 1000")));
         on_hashes(&mut cluster, leader, &format!("HSET ${fields}"));
         let before = used_bytes(&mut cluster, leader);
-        let snapshot = cluster.save(leader);
-        cluster.crash(follower);
-        if restarts {
-            cluster.crash(leader);
-            cluster.settings.snapshot = Some(snapshot.to_path_buf());
-            leader = cluster.start(cluster.sim.host(leader));
-            cluster.settings.snapshot = None;
-        }
-        cluster.run_for(seconds(15));
+        let leader = leave_alone(&mut cluster, [leader, follower], restarts);
         let edited = vec![Integer(1001); HASHES];
         assert_eq!(on_hashes(&mut cluster, leader, "HINCRBY $ field3 1"), edited);
         assert_eq!(cluster.entries(leader), 2 * HASHES);
@@ -70,17 +80,10 @@ const MAX_MEMORY: usize = 100_000;
 fn alone_with_hashes(eviction: Eviction, restarts: bool) -> (Cluster, PeerAt) {
     let mut settings = Settings::default();
     (settings.config.max_memory, settings.config.eviction) = (Some(MAX_MEMORY), eviction);
-    let (mut cluster, [mut leader, follower]) = two_agents(settings);
+    let (mut cluster, [leader, follower]) = two_agents(settings);
     let fields = String::from_iter((0..30).map(|field| format!(" field{field} 10000000")));
     on_hashes(&mut cluster, leader, &format!("HSET ${fields}"));
-    let snapshot = cluster.save(leader);
-    cluster.crash(follower);
-    if restarts {
-        cluster.crash(leader);
-        cluster.settings.snapshot = Some(snapshot.to_path_buf());
-        leader = cluster.start(cluster.sim.host(leader));
-    }
-    cluster.run_for(seconds(15));
+    let leader = leave_alone(&mut cluster, [leader, follower], restarts);
     (cluster, leader)
 }
 

@@ -108,6 +108,15 @@ fn one_agent_with_a_low_memory_limit_evicts_nothing() {
     assert!(cluster.pipeline(follower, &commands)[2].number() < 50);
 }
 
+/// Starts an agent without seeds, and one that joins it.
+fn founder_and_other(bug: Option<Bug>) -> (Cluster, [PeerAt; 2]) {
+    let mut cluster =
+        Cluster::new(1, 1, Settings { has_seedless_founder: true, bug, ..Settings::default() });
+    let (founder, other) = (cluster.agents()[0], cluster.start(1));
+    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    (cluster, [founder, other])
+}
+
 /// Restarts the first of two agents from a snapshot, behind a broken link. `seen` runs before the
 /// snapshot and `unseen` after it. Returns the restarted agent and the other.
 fn restore_alone(
@@ -124,10 +133,7 @@ fn restore_alone_with(
     config: Config,
     bug: Option<Bug>,
 ) -> (Cluster, [PeerAt; 2]) {
-    let mut cluster =
-        Cluster::new(1, 1, Settings { has_seedless_founder: true, bug, ..Settings::default() });
-    let (founder, other) = (cluster.agents()[0], cluster.start(1));
-    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    let (mut cluster, [founder, other]) = founder_and_other(bug);
     cluster.pipeline(other, seen);
     let snapshot = cluster.save(founder);
     cluster.crash(founder);
@@ -279,10 +285,7 @@ fn restore_before_packing(
     packed: &[&str],
     bug: Option<Bug>,
 ) -> (Cluster, [PeerAt; 2]) {
-    let mut cluster =
-        Cluster::new(1, 1, Settings { has_seedless_founder: true, bug, ..Settings::default() });
-    let (founder, other) = (cluster.agents()[0], cluster.start(1));
-    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    let (mut cluster, [founder, other]) = founder_and_other(bug);
     cluster.pipeline(other, seen);
     let snapshot = cluster.save(founder);
     cluster.run_for(seconds(1));
