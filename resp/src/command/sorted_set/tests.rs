@@ -178,11 +178,12 @@ fn zscan_returns_every_surviving_member() {
 #[test]
 fn zscan_returns_every_member_of_a_set_that_is_copied_in_another_order() {
     let mut session = Session::new();
-    (0..300).for_each(|index| drop(session.run(&format!("ZADD z -{index} member{index}"))));
+    // A smaller set is returned in one step.
+    (0..900).for_each(|index| drop(session.run(&format!("ZADD z -{index} member{index}"))));
     for copies_max in [1, usize::MAX] {
         let (mut cursor, mut seen) = ("0".to_owned(), BTreeSet::new());
         let has_ended = (0..30).any(|step| {
-            let reply = session.run(&format!("ZSCAN z {cursor} COUNT 100"));
+            let reply = session.run(&format!("ZSCAN z {cursor} COUNT 300"));
             seen.extend(reply.split(' ').filter(|word| word.contains('m')).map(str::to_owned));
             cursor = reply.split(' ').nth(2).unwrap().to_owned();
             if step < copies_max {
@@ -190,6 +191,6 @@ fn zscan_returns_every_member_of_a_set_that_is_copied_in_another_order() {
             }
             cursor == "0"
         });
-        assert_eq!((has_ended, seen.len()), (true, 300));
+        assert_eq!((has_ended, seen.len()), (true, 900));
     }
 }
