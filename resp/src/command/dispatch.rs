@@ -12,7 +12,7 @@ use crate::keyspace::{KEY_BYTES_MAX, Keyspace};
 /// The most bytes of writes that may wait for the mesh before further ones are refused. The engine
 /// pauses clients far earlier, so only a single script or transaction can reach this.
 const JOURNAL_BYTES_MAX: usize = 256 << 20;
-/// Removals may exceed the memory limit by this part of it, so that consumers can drain their queues.
+/// Removals may exceed the memory limit by this part of it, so that consumers can drain queues.
 const REMOVAL_MARGIN_DIVISOR: usize = 16;
 
 /// Returns whether a command must run on the leader.

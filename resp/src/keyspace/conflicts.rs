@@ -29,8 +29,8 @@ impl Keyspace {
 
     /// Notes that this agent cannot undo what it did to other agents' elements while it was alone.
     pub(super) fn report_lone_start(&mut self, message: String) {
-        let remedy = "write the affected keys again, and set --min-members so that an agent does not \
-                      serve alone";
+        let remedy = "write the affected keys again, and set --min-members so that an agent does \
+                      not serve alone";
         let finding = Finding::new("redis_lone_start", Severity::Warning, message, remedy);
         tracing::warn!("{finding}");
         self.conflicts.lone_start = Some((finding, self.now + REPORTED_MS));

@@ -130,8 +130,8 @@ impl Keyspace {
             bodies.filter(|it| it.owners.is_empty() && !it.is_inherited && !it.is_empty());
         if has_met_unseen && bytes >= BYTES_MAX {
             self.report_lone_start(
-                "while it was alone, this agent expired, flushed or replaced too many restored Redis \
-                 collections to keep what other agents had added to them"
+                "while it was alone, this agent expired, flushed or replaced too many restored \
+                 Redis collections to keep what other agents had added to them"
                     .to_owned(),
             );
         } else if has_met_unseen && let count @ 1.. = headless.count() {

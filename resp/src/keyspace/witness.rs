@@ -1,8 +1,8 @@
 //! Keeps a lone starter's entries from hiding packed elements that it has not seen.
 //!
 //! An entry takes precedence over the base, whatever their versions. An edit of a restored
-//! collection therefore has a *witness* tag, which describes the element in the base that its writer
-//! saw. If a newer base differs, the leader supersedes the entry before it runs another command.
+//! collection therefore has a *witness* tag, which describes the element in the base that its
+//! writer saw. If a newer base differs, the leader supersedes the entry before its next command.
 //!
 //! The tag is [`TAG_PREFIX`], the format version, and a 32-bit digest of the packed value if there
 //! was one. Earlier releases ignore it.
@@ -43,8 +43,8 @@ pub(super) fn contradicts(entry: &Entry, base: &[u8]) -> bool {
 }
 
 impl Keyspace {
-    /// Supersedes the entries that hide a newer base. `stored` looks up an entry in the replica of a
-    /// database, which must have this leader's writes of elements.
+    /// Supersedes the entries that hide a newer base. `stored` looks up an entry in the replica of
+    /// a database, which must have this leader's writes of elements.
     pub(crate) fn overrule_lone_edits(&mut self, stored: impl Fn(usize, &[u8]) -> Option<Entry>) {
         for db in 0..DATABASES {
             if self.databases[db].contested.is_empty() || Bug::TrustsLoneEdits.is(self.bug) {

@@ -2,8 +2,8 @@
 //!
 //! Until then its records count as unseen, so a group whose writer has died leaves no trace.
 //!
-//! Records are not always [in order](crate::replicated::ordered), so a group's first marker can come
-//! after its second. Such a group must not hold up the rest of its stream.
+//! Records are not always [in order](crate::replicated::ordered), so a group's first marker can
+//! come after its second. Such a group must not hold up the rest of its stream.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

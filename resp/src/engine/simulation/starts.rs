@@ -279,7 +279,7 @@ fn lone_starter_does_not_overwrite_edits_made_after_it_left() {
     assert_ne!(cluster.call(other, "LPOS list new"), Null);
 }
 
-/// Two agents run `packed` after a snapshot, from which the first then restarts behind a broken link.
+/// Two agents run `packed` after a snapshot, from which the first restarts behind a broken link.
 fn restore_before_packing(
     seen: &[impl AsRef<str>],
     packed: &[&str],

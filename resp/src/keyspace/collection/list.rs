@@ -13,8 +13,8 @@ use super::items::Items;
 /// The position of a list's first item, with equal space on both sides.
 const ORIGIN: u64 = 1 << 63;
 
-/// The least distance between pushed items. It allows 16 insertions at one point before any item moves,
-/// and 2^46 pushes in one direction before the whole list is renumbered.
+/// The least distance between pushed items. It allows 16 insertions at one point before any item
+/// moves, and 2^46 pushes in one direction before the whole list is renumbered.
 const GAP: u64 = 1 << 16;
 
 /// One end of a list.
