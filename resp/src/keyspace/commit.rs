@@ -112,6 +112,7 @@ impl Keyspace {
                 collection.pack((packed::len_max(collection.kind()), packed::BYTES_MAX))
         {
             let key = key.clone();
+            self.displaced.has_packed |= self.doubts_restored() && self.is_restored(db, id);
             self.pack(&OpenCollection { db, id, key, is_new: false, had_entries: true }, &base);
         }
         self.fold_edited();

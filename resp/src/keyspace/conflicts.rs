@@ -27,7 +27,7 @@ impl Keyspace {
         all.filter(|&&(_, until)| self.now < until).map(|(finding, _)| finding.clone())
     }
 
-    /// Notes that this agent cannot undo what it did to other agents' elements while it was alone.
+    /// Notes that this agent may have lost other agents' changes while it was alone.
     pub(super) fn report_lone_start(&mut self, message: String) {
         let remedy = "write the affected keys again, and set --min-members so that an agent does \
                       not serve alone";

@@ -31,6 +31,8 @@ pub(super) struct Displaced {
     /// Whether this agent has been a lone starter since the last report.
     is_alone: bool,
     has_met_unseen: bool,
+    /// Whether it has run out of memory, and rewritten a restored header to pack its edits.
+    pub(super) has_packed: bool,
 }
 
 impl Displaced {
@@ -124,7 +126,7 @@ impl Keyspace {
 
     /// Forgets the headers, and reports what may have been lost for want of others.
     fn report_unrestored(&mut self) {
-        let Displaced { bytes, has_met_unseen, .. } = take(&mut self.displaced);
+        let Displaced { bytes, has_met_unseen, has_packed, .. } = take(&mut self.displaced);
         let bodies = self.databases.iter().flat_map(|database| database.bodies.values());
         let headless =
             bodies.filter(|it| it.owners.is_empty() && !it.is_inherited && !it.is_empty());
@@ -141,6 +143,14 @@ impl Keyspace {
                  their keys had expired, this agent removed or replaced them while it was alone, \
                  and the elements are lost"
             ));
+        } else if has_met_unseen && has_packed {
+            // A newer header replaces the packed one, but not the entries that packing has deleted.
+            self.report_lone_start(
+                "while it was alone, this agent ran out of memory and packed restored Redis \
+                 collections; those that other agents have changed too may have lost elements or \
+                 a new TTL"
+                    .to_owned(),
+            );
         }
     }
 

@@ -372,6 +372,19 @@ fn lone_starter_reports_the_collections_that_its_restart_made_it_forget() {
 }
 
 #[test]
+fn lone_starter_reports_that_it_has_packed_beside_unseen_edits() {
+    let seen = Vec::from_iter((0..20).map(|key| format!("HSET {key} old 1")));
+    for (max_memory, packs) in [(Some(5_000), true), (None, false)] {
+        let config = Config { max_memory, ..Config::default() };
+        let (mut cluster, [founder, other]) = restore_alone(&seen, &["HSET 7 new 1"], config);
+        cluster.pipeline(founder, &Vec::from_iter((0..20).map(|key| format!("HSET {key} own 1"))));
+        cluster.converge().expect("the agents converge");
+        assert_eq!(cluster.call(other, "HLEN 7"), Integer(3));
+        assert_eq!(cluster.reports(founder, "redis_lone_start"), packs);
+    }
+}
+
+#[test]
 fn lone_starter_keeps_its_replacement_if_the_others_have_added_nothing() {
     for unseen in [&["SREM k a"][..], &["SADD k c", "SREM k c"]] {
         let (mut cluster, [founder, other]) =
