@@ -130,6 +130,16 @@ impl Clock {
         self.now_with_coarse(self.source.coarse(), deadline)
     }
 
+    /// Returns `true` if the coarse clock alone shows that `deadline` is still ahead. Otherwise,
+    /// [`now_for`](Self::now_for) must decide.
+    #[inline]
+    pub(crate) fn is_well_before(&self, deadline: Tick) -> bool {
+        // See `now_with_coarse` for the orderings.
+        self.source.coarse().is_some_and(|coarse| coarse == self.last_coarse.load(Acquire))
+            && u64::from(self.cached_tick.load(Relaxed)) + u64::from(COARSE_STALL_MAX)
+                < u64::from(deadline.0)
+    }
+
     /// Like [`now_for`](Self::now_for), but takes the coarse clock's value as a parameter.
     #[inline]
     pub(crate) fn now_with_coarse(&self, coarse: Option<u64>, deadline: Tick) -> Tick {

@@ -128,9 +128,17 @@ pub fn quietly(run: impl FnOnce()) {
     }
 }
 
-/// Clones the waker. Test wakers do not panic, so they need no wrapper.
-pub fn contained(waker: &Waker) -> Waker {
-    waker.clone()
+/// Test wakers do not panic, so this catches nothing.
+pub(crate) struct PanicSafeWaker(Waker);
+
+impl PanicSafeWaker {
+    pub(crate) fn new(waker: &Waker) -> Self {
+        Self(waker.clone())
+    }
+
+    pub(crate) fn wake(self) {
+        self.0.wake();
+    }
 }
 
 pub fn drop_store_later(value: impl Send + 'static) {

@@ -70,6 +70,12 @@ pub const fn is_lease(tag: u32) -> bool {
     tag & LEASE_FLAG != 0
 }
 
+/// Returns `true` if the entry is attached to a lease. Leases come first among its tags.
+#[inline]
+pub(crate) fn is_leased<V>(node: NodeRef<'_, V>) -> bool {
+    node.has_tags() && is_lease(node.tags()[0])
+}
+
 impl Leases {
     pub(super) fn new() -> Result<Self, NoMemory> {
         let (slots, table) = (Zeroed::new(2 * LEASES_MAX)?, Mutex::new(Table::default()));

@@ -18,7 +18,7 @@
 //! | `store` | The table: writes, lock-free lookups, multi-key operations and the sweep |
 //! | `flight` | Single-flight loading |
 //! | `fence`, `pattern` | Ordering of loads and invalidations; bulk invalidation |
-//! | `shard`, `ghost` | Placement and eviction |
+//! | `shard`, `ghost`, `deadlines` | Placement, eviction and the schedule of sweeps |
 //! | `lease` | Leases, implemented as tags that expire |
 //! | `horizon`, `clock` | Freshness watermark for bounded staleness; time for expiry checks |
 //! | `settings`, `policy` | Configuration; per-key expiry settings |
@@ -36,6 +36,7 @@ compile_error!("Weft needs Linux or macOS; on Windows, build and run it in WSL 2
 mod adaptive;
 mod clock;
 mod counters;
+mod deadlines;
 mod entry;
 mod error;
 mod fence;

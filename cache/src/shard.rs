@@ -16,7 +16,10 @@
 use std::collections::VecDeque;
 use std::{iter, ptr};
 
+use super::clock::Tick;
+use super::deadlines::{Deadlines, GROUP_BUCKETS};
 use super::ghost::Ghost;
+use super::lease::is_leased;
 use super::raw::{
     Bucket, Fingerprint, Garbage, NodeRef, OwnedNode, RetiredNodes, SLOTS, Word, prefetch_for_write,
 };
@@ -130,6 +133,7 @@ pub(super) struct Shard<V> {
     /// Number of overflow buckets in use.
     overflow: usize,
     weight: u64,
+    pub(super) deadlines: Deadlines,
 }
 
 /// Returns the number of primary buckets and the total number of buckets for a shard's capacity.
@@ -162,6 +166,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
             primary: buckets_for(capacity).0,
             overflow: 0,
             weight: 0,
+            deadlines: Deadlines::new(),
             retired: RetiredNodes::new(),
             counts: Counts::default(),
         }
@@ -179,7 +184,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// `home` is the index of the hash's primary bucket.
     pub(super) fn put(&mut self, context: &WriteContext<'_, V>, home: usize, node: OwnedNode<V>) {
         let new = node.as_ref();
-        let hash = new.hash();
+        let (hash, deadline) = (new.hash(), sweep_deadline(new));
         self.retired.prefetch();
         let existing = self.find(context, home, hash, new.key());
         let old_weight = existing.map_or(0, |(_, old)| u64::from(old.weight()));
@@ -202,6 +207,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
                 (position, is_main)
             }
         };
+        self.deadlines.lower(position.bucket, context.buckets.len(), deadline);
         let bucket = &context.buckets[position.bucket];
         if let Some(old) = bucket.set(position.slot, Fingerprint::from_hash(hash), node) {
             let old = (old, RemovalCause::Replaced);
@@ -271,20 +277,27 @@ impl<V: Send + Sync + 'static> Shard<V> {
         }
     }
 
-    /// Removes the entries of one bucket for which `removal_cause` returns a cause.
+    /// Removes the entries of one group of buckets for which `removal_cause` returns a cause.
     pub(super) fn sweep(
         &mut self,
         context: &WriteContext<'_, V>,
-        bucket: usize,
+        group: usize,
         removal_cause: impl Fn(NodeRef<'_, V>) -> Option<RemovalCause>,
     ) {
-        let bucket = &context.buckets[bucket];
-        for slot in 0..SLOTS {
-            if let Some(cause) = bucket.node(slot, context.guard).and_then(&removal_cause) {
-                self.counts.expired += 1;
-                self.take(context, bucket, slot, cause);
+        let (first, mut earliest) = (group * GROUP_BUCKETS, Tick::NEVER);
+        for bucket in context.buckets[first..].iter().take(GROUP_BUCKETS) {
+            for slot in 0..SLOTS {
+                let Some(node) = bucket.node(slot, context.guard) else { continue };
+                if let Some(cause) = removal_cause(node) {
+                    self.counts.expired += 1;
+                    self.take(context, bucket, slot, cause);
+                } else {
+                    earliest = earliest.min(sweep_deadline(node));
+                }
             }
         }
+        self.deadlines.clear(group);
+        self.deadlines.lower(first, context.buckets.len(), earliest);
     }
 
     /// Evicts one entry, if there is one.
@@ -547,6 +560,12 @@ impl<V: Send + Sync + 'static> Shard<V> {
         assert!(!context.is_weighted || weight == self.weight);
         assert!(self.live <= self.capacity && self.probation.len() <= self.probation_max);
     }
+}
+
+/// Returns the time from which periodic sweeps must check an entry. A lease can end at any time.
+#[inline]
+fn sweep_deadline<V>(node: NodeRef<'_, V>) -> Tick {
+    if is_leased(node) { Tick::STALE } else { node.expires() }
 }
 
 /// Adds a sample to a moving average of how often something happens.

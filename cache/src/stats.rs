@@ -121,7 +121,9 @@ impl LoadCounters {
     pub(super) fn record_load(&self, failed: bool, elapsed: Duration) {
         self.durations[Times::place_of(elapsed)].fetch_add(1, Relaxed);
         self.nanos.fetch_add(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX), Relaxed);
-        self.failed.fetch_add(u64::from(failed), Relaxed);
+        if failed {
+            self.failed.fetch_add(1, Relaxed);
+        }
     }
 
     pub(super) fn record_stale(&self) {

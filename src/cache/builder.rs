@@ -153,6 +153,30 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
+    /// Sets whether writers drop removed values themselves. Defaults to `false`.
+    ///
+    /// A value of your own type is normally [dropped on another thread](Cache#dropping-values),
+    /// which makes overwrites and evictions slower than for a `String`. Enable this if dropping a
+    /// value only frees memory, as for a struct of strings and numbers, or an `Arc` of one.
+    ///
+    /// The value's `Drop` then runs within a later call that stores any key, or on the housekeeping
+    /// thread. If it waits for a lock that the caller holds, that call deadlocks. A cache with a
+    /// [removal listener](Self::on_removal) still drops its values on `weft-drops`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// struct User { name: String, age: u32 }
+    /// let users = mesh.cache_builder::<std::sync::Arc<User>>("users").drop_inline(true).build()?;
+    /// # Ok(()) }
+    /// ```
+    pub const fn drop_inline(mut self, is_inline: bool) -> Self {
+        self.config.drop_inline = Some(is_inline);
+        self
+    }
+
     /// Sets how long an entry stays valid after it is stored. By default, entries never expire.
     ///
     /// An entry may expire up to 27 ms early. Its time keeps running while the process is
@@ -521,6 +545,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         settings.capacity = capacity;
         (settings.ttl, settings.idle, settings.growth) = (config.ttl, config.idle, config.growth);
         settings.jitter = config.jitter.unwrap_or(0.0);
+        settings.is_foreign &= config.drop_inline != Some(true);
         (settings.keeps_stale, settings.grace) = (config.keeps_stale == Some(true), config.grace);
         if !(1..=CAPACITY_MAX).contains(&capacity) {
             return Err(CacheError::Capacity { capacity, max: CAPACITY_MAX });

@@ -24,6 +24,7 @@ pub(crate) struct Config {
     pub(super) max_weight: Option<u64>,
     /// The listener's type. Closures cannot be compared, but each has its own type.
     pub(super) on_removal: Option<TypeId>,
+    pub(super) drop_inline: Option<bool>,
     pub(super) ttl: Option<Duration>,
     pub(super) idle: Option<Duration>,
     pub(super) growth: Option<(f32, Duration)>,
@@ -65,6 +66,7 @@ impl Config {
     /// Fills in the settings that have a default value, so that requesting the default matches.
     pub(super) fn with_defaults(mut self, capacity: usize) -> Self {
         self.capacity.get_or_insert(capacity);
+        self.drop_inline.get_or_insert(false);
         self.jitter.get_or_insert(0.0);
         self.keeps_stale.get_or_insert(false);
         self.full_keys.get_or_insert(false);
@@ -115,6 +117,7 @@ impl Config {
         let capacity = if self.replica.is_some() { "ready_values" } else { "capacity" };
         open.check(capacity, self.capacity, requested.capacity)?;
         open.check("max_weight", self.max_weight, requested.max_weight)?;
+        open.check("drop_inline", self.drop_inline, requested.drop_inline)?;
         let is_hot = matches!(requested.adaptive, Some(AdaptiveTtl::Hot(_)));
         let adaptive = if is_hot { "hot_ttl" } else { "dynamic_ttl" };
         open.check(adaptive, self.adaptive, requested.adaptive)?;

@@ -18,7 +18,7 @@ use super::handover::Candidate;
 use super::lead::Lead;
 use super::observer::Observer;
 use super::share::{Arrival, Share};
-use super::{Brought, Flight, LoadError, LoadFailure, Loads, Stall, Terms, alone, shard_of};
+use super::{Brought, Flight, LoadError, LoadFailure, Loads, Stall, Terms, alone};
 
 /// The age at which a load without a timeout is hedged. Few queries behind a request take as long.
 pub const HEDGE_AFTER: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ pub struct Caller<'a, C: Loads, E> {
     abandoned: u32,
     overdue: Vec<Awaited<C::Value, E>>,
     /// A load that was overdue before this caller could join it. Only its stored value is usable.
-    elder: Option<Awaited<C::Value, E>>,
+    elder: Option<Box<Awaited<C::Value, E>>>,
 }
 
 /// A load that is registered for deadlock detection.
@@ -70,19 +70,21 @@ struct Joined<V: Send + Sync + 'static, E> {
 enum Event<V> {
     Ended,
     Overdue,
-    /// An older load has produced this value.
+    /// Another load has produced this value.
     Answered(V),
 }
 
 /// The mutex is never locked. It only keeps the caller's future `Sync`.
 struct Timer(Mutex<Pin<Box<dyn Future<Output = ()> + Send>>>);
 
+/// A joined load, and the duty to lead it if it is new.
+type Joining<C, E> = Result<(Joined<<C as Loads>::Value, E>, Option<Lead<C>>), Recursive>;
 type Leading<C, E> = (Joined<<C as Loads>::Value, E>, Lead<C>);
 
 impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
     /// Records a miss. With a `timeout`, loads fail at that age instead of being hedged.
     pub fn new(cache: &'a Arc<C>, hash: KeyHash, key: &'a [u8], timeout: Option<Duration>) -> Self {
-        let arrival = Arrival::now(cache.store());
+        let arrival = Arrival::untimed(cache.store());
         Self { cache, hash, key, timeout, arrival, abandoned: 0, overdue: Vec::new(), elder: None }
     }
 
@@ -107,15 +109,18 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
         B: Into<Brought<C::Value, C::Options>>,
     {
         if !self.cache.store().is_here() {
-            return self.load_in_fork(loader).await;
+            return Box::pin(self.load_in_fork(loader)).await;
         }
-        match self.follow(false).await {
-            Break(outcome) => outcome,
-            Continue((joined, lead)) => {
-                lead.share(loader);
-                self.lead(joined, None::<Pending<()>>).await
-            }
-        }
+        let (joined, lead) = match self.join(false) {
+            Ok((joined, Some(lead))) => (joined, lead),
+            joined => match Box::pin(self.follow(joined, false)).await {
+                Break(outcome) => return outcome,
+                Continue(leading) => leading,
+            },
+        };
+        lead.share(loader);
+        let event = self.lead(&joined, None::<Pin<&mut Pending<()>>>).await;
+        self.finish(joined, event)
     }
 
     /// Joins a load, or runs one that the newest waiter restarts if this caller is cancelled.
@@ -125,15 +130,20 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
         B: Into<Brought<C::Value, C::Options>>,
     {
         if !self.cache.store().is_here() {
-            return self.load_in_fork(loader).await;
+            return Box::pin(self.load_in_fork(loader)).await;
         }
-        match self.follow(true).await {
-            Break(outcome) => outcome,
-            Continue((joined, lead)) => self.lead(joined, Some(lead.run(loader))).await,
-        }
+        let (joined, lead) = match self.join(true) {
+            Ok((joined, Some(lead))) => (joined, lead),
+            joined => match Box::pin(self.follow(joined, true)).await {
+                Break(outcome) => return outcome,
+                Continue(leading) => leading,
+            },
+        };
+        let event = self.lead(&joined, Some(pin!(lead.run(loader)))).await;
+        self.finish(joined, event)
     }
 
-    async fn load_in_fork<L, B>(self, loader: impl FnOnce() -> L) -> Outcome<C::Value, E>
+    async fn load_in_fork<L, B>(&self, loader: impl FnOnce() -> L) -> Outcome<C::Value, E>
     where
         L: Future<Output = Result<B, E>>,
         B: Into<Brought<C::Value, C::Options>>,
@@ -143,10 +153,16 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
     }
 
     /// Waits for the loads of other callers, until one answers or this caller must start its own.
-    async fn follow(&mut self, borrows: bool) -> ControlFlow<Outcome<C::Value, E>, Leading<C, E>> {
-        let mut turn = None;
+    ///
+    /// Most callers start the first load, so this future is boxed to keep theirs small.
+    async fn follow(
+        &mut self,
+        first: Joining<C, E>,
+        borrows: bool,
+    ) -> ControlFlow<Outcome<C::Value, E>, Leading<C, E>> {
+        let (mut first, mut turn) = (Some(first), None);
         loop {
-            let Ok((joined, lead)) = self.join(borrows) else {
+            let Ok((joined, lead)) = first.take().unwrap_or_else(|| self.join(borrows)) else {
                 return Break(Some(Err(LoadFailure::Recursive)));
             };
             turn.take().into_iter().for_each(Candidate::release_others);
@@ -178,31 +194,41 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
 
     /// Waits for this caller's own load, and runs it if it is `borrowed`.
     async fn lead(
-        mut self,
-        joined: Joined<C::Value, E>,
-        borrowed: Option<impl Future<Output = ()>>,
-    ) -> Outcome<C::Value, E> {
+        &mut self,
+        joined: &Joined<C::Value, E>,
+        mut borrowed: Option<Pin<&mut impl Future<Output = ()>>>,
+    ) -> Event<C::Value> {
         // Another load may have finished between the miss and the join.
         if let Some(value) = self.cached() {
-            joined.load.share.leave();
-            return Some(Ok(value));
+            return Event::Answered(value);
         }
-        let mut timer = self.timeout.map(|_| self.timer(self.time_left(&joined)));
-        let mut borrowed = pin!(borrowed);
-        let event = poll_fn(|task| {
-            if borrowed.as_mut().as_pin_mut().is_some_and(|load| load.poll(task).is_ready()) {
+        let mut timer = self.timeout.map(|_| self.timer(self.time_left(joined)));
+        poll_fn(|task| {
+            if borrowed.as_mut().is_some_and(|load| load.as_mut().poll(task).is_ready()) {
                 return Poll::Ready(Event::Ended);
             }
             loop {
-                match self.poll(&joined, timer.as_mut(), task) {
+                match self.poll(joined, timer.as_mut(), task) {
                     // The caller may go on using the connection that its loader has borrowed.
                     Poll::Ready(Event::Answered(_)) if borrowed.is_some() => {}
                     polled => return polled,
                 }
             }
-        });
-        match event.await {
-            Event::Answered(value) => Some(Ok(value)),
+        })
+        .await
+    }
+
+    /// Ends the call of a caller that has led a load.
+    fn finish(
+        &mut self,
+        joined: Joined<C::Value, E>,
+        event: Event<C::Value>,
+    ) -> Outcome<C::Value, E> {
+        match event {
+            Event::Answered(value) => {
+                joined.load.share.leave();
+                Some(Ok(value))
+            }
             Event::Overdue => None,
             Event::Ended => {
                 self.conclude(joined).break_value().expect("invariant: a load answers its starter")
@@ -255,39 +281,38 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
     }
 
     /// Joins the key's newest load, or enters a new one that the caller must lead.
-    #[expect(clippy::type_complexity, reason = "a pair with one caller")]
-    fn join(&mut self, borrows: bool) -> Result<(Joined<C::Value, E>, Option<Lead<C>>), Recursive> {
+    fn join(&mut self, borrows: bool) -> Joining<C, E> {
         let Self { cache, hash, key, timeout, abandoned, .. } = *self;
-        let (store, flight_key) = (cache.store(), (key.into(), TypeId::of::<E>()));
-        let table = cache.flights().shard(shard_of(hash));
-        let current = table.loads.get(&flight_key).filter(|it| it.is_current(store, hash, key));
-        let overdue = current.filter(|flight| flight.is_overdue(store));
-        let is_reliable = |Flight { terms, .. }: &&Flight<C::Value>| {
+        let (store, mut table) = (cache.store(), cache.flights().shard(hash));
+        let mut current = table.get::<E>(hash, key).filter(|it| it.is_current(store, hash, key));
+        let is_overdue = current.as_ref().is_some_and(|flight| flight.is_overdue(store));
+        let is_reliable = |terms: &Terms<C::Value>| {
             !terms.is_borrowed || abandoned < ABANDONED_MAX || abandoned <= terms.abandoned
         };
         let (share, lead, candidate, elder, overdue_after, is_restart);
-        if let Some(Flight { load, terms, .. }) = current.filter(is_reliable)
-            && overdue.is_none()
+        if let Some(Flight { load, terms, .. }) = &mut current
+            && is_reliable(terms)
+            && !is_overdue
             && let Some(joined) = load.upgrade()
         {
             (share, lead, overdue_after, is_restart) =
                 (joined, None, terms.overdue_after, terms.abandoned > 0);
-            candidate = Some(terms.handover.add(self.arrival.id));
+            candidate = Some(terms.handover.get_or_insert_default().add(self.arrival.id));
             elder = terms.elder.as_ref().and_then(|(elder, _)| elder.upgrade());
             drop(table);
         } else {
             let mut terms = Terms::new(timeout.unwrap_or(HEDGE_AFTER));
             (terms.is_borrowed, terms.abandoned) = (borrows, abandoned);
-            let hedged = overdue.filter(|_| timeout.is_none());
+            let hedged = current.filter(|_| is_overdue && timeout.is_none());
             elder = hedged.and_then(|flight| hedge(flight, store.uptime(), &mut terms));
             (candidate, overdue_after, is_restart) = (None, terms.overdue_after, abandoned > 0);
-            let entered = Lead::enter(cache, table, (hash, flight_key), terms);
+            let entered = Lead::enter(cache, table, (hash, key), terms);
             (lead, share) = (Some(entered.0), entered.1);
         }
         if timeout.is_none() && overdue_after > HEDGE_AFTER {
             cache.report(Stall::Overdue);
         }
-        self.elder = elder.map(Awaited::new).transpose()?;
+        self.elder = elder.map(Awaited::new).transpose()?.map(Box::new);
         let overdue_at = share.start.at.saturating_add(overdue_after);
         Ok((Joined { load: Awaited::new(share)?, overdue_at, candidate, is_restart }, lead))
     }

@@ -7,11 +7,11 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
+use std::pin::Pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::AcqRel;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use crate::sync::thread_local;
 
@@ -36,17 +36,16 @@ impl LoadId {
         Self(NEXT.fetch_add(1, AcqRel))
     }
 
-    /// Runs `load`, marking it as the current load during each poll. Returns `None` if it panics.
-    pub(super) async fn run<T>(self, load: impl Future<Output = T>) -> Option<T> {
-        let mut load = pin!(load);
-        std::future::poll_fn(|context| {
-            let _scope = PollScope::enter(self);
-            // Unwind safety: any inconsistent state belongs to the load, which is never polled
-            // again.
-            let result = catch_unwind(AssertUnwindSafe(|| load.as_mut().poll(context)));
-            result.map_or(Poll::Ready(None), |polled| polled.map(Some))
-        })
-        .await
+    /// Polls `load`, marking it as the current load meanwhile. Returns `None` if it panics.
+    pub(super) fn poll<F: Future>(
+        self,
+        load: Pin<&mut F>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<F::Output>> {
+        let _scope = PollScope::enter(self);
+        // Unwind safety: any inconsistent state belongs to the load, which is never polled again.
+        let result = catch_unwind(AssertUnwindSafe(|| load.poll(context)));
+        result.map_or(Poll::Ready(None), |polled| polled.map(Some))
     }
 }
 
@@ -81,14 +80,18 @@ pub struct Wait {
 impl Wait {
     /// Records that the caller is about to wait for `target`. Returns `None` if the caller is not
     /// itself a load.
+    #[inline]
     pub(super) fn begin(target: LoadId) -> Result<Option<Self>, Recursive> {
-        let Some(waiter) = POLLED.with(Cell::get) else { return Ok(None) };
+        POLLED.with(Cell::get).map(|waiter| Self::between(waiter, target)).transpose()
+    }
+
+    fn between(waiter: LoadId, target: LoadId) -> Result<Self, Recursive> {
         let mut waits = lock();
         if is_reachable(&waits, target, waiter) {
             return Err(Recursive);
         }
         waits.entry(waiter).or_default().push(target);
-        Ok(Some(Self { waiter, target }))
+        Ok(Self { waiter, target })
     }
 }
 

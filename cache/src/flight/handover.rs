@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::task::{Context, Waker};
+use std::task::Context;
 
 use super::deadlock::LoadId;
-use crate::sync::{Mutex, MutexGuard, PoisonError, contained};
+use crate::sync::{Mutex, MutexGuard, PanicSafeWaker, PoisonError};
 
 /// The current waiters of a load, by arrival. Those that wait for their turn have a waker.
-type Waiters = BTreeMap<LoadId, Option<Waker>>;
+type Waiters = BTreeMap<LoadId, Option<PanicSafeWaker>>;
 
 #[derive(Clone, Default)]
 pub(super) struct Handover(Arc<Mutex<Waiters>>);
@@ -37,7 +37,7 @@ impl Candidate {
     /// Returns `true` if this is the newest waiter, or the load has been restarted. Otherwise the
     /// task is woken when that changes.
     pub(super) fn has_turn(&self, context: &Context<'_>) -> bool {
-        let mut waker = Some(contained(context.waker()));
+        let mut waker = Some(PanicSafeWaker::new(context.waker()));
         let mut waiters = self.handover.lock();
         let is_newest = waiters.keys().next_back() == Some(&self.id);
         let Some(slot) = waiters.get_mut(&self.id) else { return true };
@@ -48,7 +48,7 @@ impl Candidate {
     /// Lets the other waiters join the restarted load.
     pub(super) fn release_others(self) {
         let waiters = std::mem::take(&mut *self.handover.lock());
-        waiters.into_values().flatten().for_each(Waker::wake);
+        waiters.into_values().flatten().for_each(PanicSafeWaker::wake);
     }
 }
 
@@ -58,6 +58,6 @@ impl Drop for Candidate {
         let _dropped_after_unlocking = waiters.remove(&self.id);
         let newest = waiters.values_mut().next_back().and_then(Option::take);
         drop(waiters);
-        newest.into_iter().for_each(Waker::wake);
+        newest.into_iter().for_each(PanicSafeWaker::wake);
     }
 }

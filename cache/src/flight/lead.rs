@@ -1,6 +1,10 @@
 //! Starts a load: enters it in the table, runs its loader and stores the value.
 
+use std::any::TypeId;
+use std::future::poll_fn;
 use std::marker::PhantomData;
+use std::mem;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +15,7 @@ use super::observer::Observers;
 use super::onset::Onset;
 use super::share::{Share, Start};
 use super::shared_future::{SharedFuture, WeakSharedFuture};
-use super::{
-    Brought, Flight, FlightKey, FlightShard, LoadError, LoadResult, Loads, Output, Terms, shard_of,
-};
+use super::{Brought, Flight, FlightShard, LoadError, LoadResult, Loads, Output, Terms, Validity};
 use crate::sync::MutexGuard;
 
 /// A load that callers can already join, and that still needs its loader.
@@ -27,10 +29,11 @@ pub(super) struct Lead<C: Loads> {
 struct Registration<C: Loads> {
     cache: Arc<C>,
     hash: KeyHash,
-    flight_key: FlightKey,
+    key: Arc<[u8]>,
     start: Start,
     onset: Option<Onset>,
-    /// The age from which dropping the load counts as its failure. `None` once it has a result.
+    /// The age from which dropping the load counts as its failure. `None` once it has a result,
+    /// and has left the table.
     overdue_after: Option<Duration>,
 }
 
@@ -42,7 +45,7 @@ impl<C: Loads> Lead<C> {
     pub(super) fn enter<E: Send + Sync + 'static>(
         cache: &Arc<C>,
         mut table: MutexGuard<'_, FlightShard<C::Value>>,
-        (hash, flight_key): (KeyHash, FlightKey),
+        (hash, key): (KeyHash, &[u8]),
         terms: Terms<C::Value>,
     ) -> (Self, Share<C::Value, E>) {
         let store = cache.store();
@@ -50,15 +53,24 @@ impl<C: Loads> Lead<C> {
         let start = Start { id: LoadId::new(), ticket: store.begin_fill(), at: store.uptime() };
         let share =
             Share { start, is_new: true, load: SharedFuture::promised(), error: PhantomData };
-        if !table.error_types.contains(&flight_key.1) {
-            table.error_types.push(flight_key.1);
-        }
         let (onset, overdue_after) = (terms.onset.clone(), Some(terms.overdue_after));
-        let flight = Flight { load: share.downgrade(), terms, observers: Observers::default() };
-        let _woken_after_unlocking = table.loads.insert(flight_key.clone(), flight);
+        let key = Arc::<[u8]>::from(key);
+        let flight = Flight {
+            hash,
+            key: Arc::clone(&key),
+            error_type: TypeId::of::<E>(),
+            load: share.downgrade(),
+            terms,
+            observers: Observers::default(),
+        };
+        let mut _woken_after_unlocking = None;
+        match table.get::<E>(hash, &key) {
+            Some(old) => _woken_after_unlocking = Some(mem::replace(old, flight)),
+            None => _ = table.loads.insert_unique(hash.0, flight, |flight| flight.hash.0),
+        }
         drop(table);
         let cache = Arc::clone(cache);
-        let registration = Registration { cache, hash, flight_key, start, onset, overdue_after };
+        let registration = Registration { cache, hash, key, start, onset, overdue_after };
         (Self { registration, promise: Promise(Some(share.load.downgrade())) }, share)
     }
 
@@ -71,54 +83,61 @@ impl<C: Loads> Lead<C> {
         E: Send + Sync + 'static,
     {
         if let Some(load) = self.promise.take() {
-            let registration = self.registration;
+            let mut registration = self.registration;
             load.supply(async move { registration.run(loader).await });
         }
     }
 
     /// Runs the loader within this future, and gives its result to the waiters.
-    pub(super) async fn run<L, B, E>(self, loader: impl FnOnce() -> L)
+    pub(super) async fn run<L, B, E>(mut self, loader: impl FnOnce() -> L)
     where
         L: Future<Output = Result<B, E>>,
         B: Into<Brought<C::Value, C::Options>>,
         E: Send + Sync + 'static,
     {
-        let Self { registration, mut promise } = self;
-        let result = registration.run(loader).await;
-        if let Some(load) = promise.take() {
+        let result = self.registration.run(loader).await;
+        if let Some(load) = self.promise.take() {
             load.complete(result);
         }
     }
 }
 
 impl<C: Loads> Registration<C> {
-    async fn run<L, B, E>(mut self, loader: impl FnOnce() -> L) -> LoadResult<C::Value>
+    async fn run<L, B, E>(&mut self, loader: impl FnOnce() -> L) -> LoadResult<C::Value>
     where
         L: Future<Output = Result<B, E>>,
         B: Into<Brought<C::Value, C::Options>>,
         E: Send + Sync + 'static,
     {
-        let (cache, key) = (Arc::clone(&self.cache), Arc::clone(&self.flight_key.0));
+        let (cache, key) = (&self.cache, &self.key);
         let (store, hash, Start { id, ticket, .. }) = (cache.store(), self.hash, self.start);
-        let load = async {
+        let mut load = pin!(async {
             let output = loader().await.map_err(|error| LoadError::Loader(Arc::new(error)))?;
             let Brought { value, options } = output.into();
             let (value, is_fenced) = (store.hold(value), C::is_fenced(&options));
             let request = C::requested_at(&options).map(|request| request.id);
             let as_of = request.or_else(|| self.onset.as_ref()?.id()).unwrap_or(id);
             // Waiters get the value even if the store rejects it.
-            let must_be_stored = cache.fill(ticket, hash, &key, value.value(), options);
+            let must_be_stored = cache.fill(ticket, hash, key, value.value(), options);
             Ok((value, must_be_stored, is_fenced, as_of))
-        };
-        let result = id.run(load).await.unwrap_or(Err(LoadError::Panicked));
+        });
+        let result = poll_fn(|task| id.poll(load.as_mut(), task)).await;
+        let result = result.unwrap_or(Err(LoadError::Panicked));
         store.loads.record_load(result.is_err(), self.age());
         self.overdue_after = None;
         // No caller can join after this. Callers that joined after one of the value's tags was
         // invalidated must not use the value.
-        drop(self);
+        self.deregister();
         let (value, must_be_stored, is_fenced, as_of) = result?;
-        let is_overtaken = must_be_stored && !store.holds(hash, &key, ticket);
-        Ok(Output { value: Arc::new(value), is_overtaken, is_fenced, as_of })
+        let is_overtaken = must_be_stored && !store.holds(hash, key, ticket);
+        Ok(Output { value, validity: Validity { is_overtaken, is_fenced, as_of } })
+    }
+
+    /// Removes the load from the table, unless a newer one has replaced it.
+    fn deregister(&self) {
+        let mut table = self.cache.flights().shard(self.hash);
+        let _woken_after_unlocking = table.by_id(self.hash, self.start.id).map(|it| it.remove().0);
+        drop(table);
     }
 
     fn age(&self) -> Duration {
@@ -128,15 +147,11 @@ impl<C: Loads> Registration<C> {
 
 impl<C: Loads> Drop for Registration<C> {
     fn drop(&mut self) {
-        if self.overdue_after.is_some_and(|overdue_after| self.age() >= overdue_after) {
+        let Some(overdue_after) = self.overdue_after else { return };
+        if self.age() >= overdue_after {
             self.cache.store().loads.record_load(true, self.age());
         }
-        let mut table = self.cache.flights().shard(shard_of(self.hash));
-        // A newer load may have replaced this one.
-        if table.loads.get(&self.flight_key).is_some_and(|it| it.load.start.id == self.start.id) {
-            let _woken_after_unlocking = table.loads.remove(&self.flight_key);
-            drop(table);
-        }
+        self.deregister();
     }
 }
 

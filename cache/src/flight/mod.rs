@@ -13,11 +13,11 @@
 
 use std::any::{Any, TypeId};
 use std::cell::RefCell;
-use std::collections::HashMap;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hashbrown::hash_table::{HashTable, OccupiedEntry};
 use weft_proto::id::KeyHash;
 
 mod caller;
@@ -50,22 +50,22 @@ use crate::{Held, Store, Ticket};
 /// shard twice, briefly, and its load takes far longer.
 const SHARDS: usize = 16;
 
-/// The result of a load. The error's type is part of the [`FlightKey`].
+/// The result of a load. Its [`Flight`] records the error's type.
 type LoadResult<V> = Result<Output<V>, LoadError>;
 
 /// A loaded value. Waiters share it through [`Held`], so none runs its destructor by accident.
 struct Output<V: Send + Sync + 'static> {
-    value: Arc<Held<V>>,
+    value: Held<V>,
+    validity: Validity,
+}
+
+/// What decides which waiters may use a loaded value.
+#[derive(Clone, Copy)]
+struct Validity {
     is_overtaken: bool,
     is_fenced: bool,
     /// The value reflects the invalidations before every arrival with a lower ID.
     as_of: LoadId,
-}
-
-impl<V: Send + Sync + 'static> Clone for Output<V> {
-    fn clone(&self) -> Self {
-        Self { value: Arc::clone(&self.value), ..*self }
-    }
 }
 
 #[derive(Clone)]
@@ -79,7 +79,7 @@ enum LoadError {
 impl LoadError {
     fn typed<E: Send + Sync + 'static>(self) -> LoadFailure<E> {
         let Self::Loader(error) = self else { return LoadFailure::Panicked };
-        LoadFailure::Loader(error.downcast().expect("invariant: the flight key has the error type"))
+        LoadFailure::Loader(error.downcast().expect("invariant: the flight has the error type"))
     }
 }
 
@@ -111,12 +111,12 @@ impl<E> From<Recursive> for LoadFailure<E> {
     }
 }
 
-/// The key of a load and the type of its error. Callers with a different error type could not
-/// receive the error, so they run a separate load.
-type FlightKey = (Arc<[u8]>, TypeId);
-
 /// An in-flight load that callers can join.
 struct Flight<V: Send + Sync + 'static> {
+    hash: KeyHash,
+    key: Arc<[u8]>,
+    /// Callers with a different error type could not receive the error, so they run a separate load.
+    error_type: TypeId,
     load: WeakShare<V>,
     terms: Terms<V>,
     observers: Observers,
@@ -128,7 +128,8 @@ struct Terms<V: Send + Sync + 'static> {
     overdue_after: Duration,
     /// An overdue load of the key that waiters keep running, and up to what age.
     elder: Option<(WeakShare<V>, Duration)>,
-    handover: Handover,
+    /// Created by the first caller that joins.
+    handover: Option<Handover>,
     /// Whether the load ends if its caller is cancelled.
     is_borrowed: bool,
     /// The number of loads that were abandoned while its caller waited for them.
@@ -141,7 +142,7 @@ impl<V: Send + Sync + 'static> Terms<V> {
         Self {
             overdue_after,
             elder: None,
-            handover: Handover::default(),
+            handover: None,
             is_borrowed: false,
             abandoned: 0,
             onset: None,
@@ -167,10 +168,31 @@ impl<V: Send + Sync + 'static> Flight<V> {
     }
 }
 
+/// Holds at most one load for each key and error type. Keys that collide only slow down their own
+/// loads, by one comparison for each that is in flight.
 struct FlightShard<V: Send + Sync + 'static> {
-    loads: HashMap<FlightKey, Flight<V>>,
-    /// Every error type that a load has had, so that a key's loads are found without a scan.
-    error_types: Vec<TypeId>,
+    loads: HashTable<Flight<V>>,
+}
+
+impl<V: Send + Sync + 'static> FlightShard<V> {
+    fn by_id(&mut self, hash: KeyHash, id: LoadId) -> Option<OccupiedEntry<'_, Flight<V>>> {
+        self.loads.find_entry(hash.0, |flight| flight.load.start.id == id).ok()
+    }
+
+    /// Returns the load of `key` that `is_wanted` accepts.
+    fn find(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        is_wanted: impl Fn(&Flight<V>) -> bool,
+    ) -> Option<&mut Flight<V>> {
+        self.loads.find_mut(hash.0, |flight| *flight.key == *key && is_wanted(flight))
+    }
+
+    /// Returns the load of `key` whose error type is `E`.
+    fn get<E: 'static>(&mut self, hash: KeyHash, key: &[u8]) -> Option<&mut Flight<V>> {
+        self.find(hash, key, |flight| flight.error_type == TypeId::of::<E>())
+    }
 }
 
 /// The in-flight loads of one namespace.
@@ -281,11 +303,11 @@ where
     if ALONE.with(|polled| polled.borrow().contains(&load_key)) {
         return Err(LoadFailure::Recursive);
     }
-    let mut load = pin!(LoadId::new().run(async { loader().await }));
+    let (id, mut load) = (LoadId::new(), pin!(async { loader().await }));
     let loaded = std::future::poll_fn(|context| {
         ALONE.with(|polled| polled.borrow_mut().push(load_key));
-        // `run` catches the loader's panics, so the pop below always runs.
-        let polled = load.as_mut().poll(context);
+        // `poll` catches the loader's panics, so the pop below always runs.
+        let polled = id.poll(load.as_mut(), context);
         ALONE.with(|polled| polled.borrow_mut().pop());
         polled
     });
@@ -325,39 +347,33 @@ where
     B: Into<Brought<C::Value, C::Options>>,
     E: Send + Sync + 'static,
 {
-    let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
-    let table = cache.flights().shard(shard_of(hash));
-    if let Some(flight) = table.loads.get(&flight_key)
+    let mut table = cache.flights().shard(hash);
+    if let Some(flight) = table.get::<E>(hash, key)
         && flight.is_joinable(cache.store(), hash, key)
         && let Some(share) = flight.load.upgrade()
     {
         return share;
     }
     let terms = Terms { onset, ..Terms::new(Duration::MAX) };
-    let (lead, share) = Lead::enter(cache, table, (hash, flight_key), terms);
+    let (lead, share) = Lead::enter(cache, table, (hash, key), terms);
     lead.share(loader);
     share
-}
-
-/// Returns the table shard of a hash. Any even distribution will do.
-const fn shard_of(hash: KeyHash) -> usize {
-    // The remainder is below `SHARDS`, so the cast is lossless.
-    (hash.0 % SHARDS as u64) as usize
 }
 
 impl<V: Send + Sync + 'static> Default for Flights<V> {
     fn default() -> Self {
         Self {
-            shards: std::array::from_fn(|_| {
-                Mutex::new(FlightShard { loads: HashMap::new(), error_types: Vec::new() })
-            }),
+            shards: std::array::from_fn(|_| Mutex::new(FlightShard { loads: HashTable::new() })),
         }
     }
 }
 
 impl<V: Send + Sync + 'static> Flights<V> {
-    fn shard(&self, shard: usize) -> MutexGuard<'_, FlightShard<V>> {
-        self.shards[shard].lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks the shard of a hash. Its table uses the lowest and highest bits, so this uses others.
+    fn shard(&self, hash: KeyHash) -> MutexGuard<'_, FlightShard<V>> {
+        // The remainder is below `SHARDS`, so the cast is lossless.
+        let shard = &self.shards[((hash.0 >> u32::BITS) % SHARDS as u64) as usize];
+        shard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns `true` if the key has an in-flight load with error type `E` that a new caller could
@@ -367,17 +383,14 @@ impl<V: Send + Sync + 'static> Flights<V> {
         if !store.is_here() {
             return false;
         }
-        let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
-        let table = self.shard(shard_of(hash));
-        table.loads.get(&flight_key).is_some_and(|flight| flight.is_joinable(store, hash, key))
+        let mut table = self.shard(hash);
+        table.get::<E>(hash, key).is_some_and(|flight| flight.is_joinable(store, hash, key))
     }
 
-    /// Like [`is_loading`](Self::is_loading), but for any error type or age. Scans the loads.
+    /// Like [`is_loading`](Self::is_loading), but for any error type or age.
     pub fn has_any(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
         store.is_here()
-            && self.shard(shard_of(hash)).loads.iter().any(|((loading_key, _), flight)| {
-                **loading_key == *key && flight.is_current(store, hash, key)
-            })
+            && self.shard(hash).find(hash, key, |it| it.is_current(store, hash, key)).is_some()
     }
 
     /// Makes the key's load overdue if it is older than `max_age`, or if any tag was invalidated
@@ -389,10 +402,8 @@ impl<V: Send + Sync + 'static> Flights<V> {
         (hash, key): (KeyHash, &[u8]),
         max_age: Duration,
     ) {
-        let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
-        let mut table = self.shard(shard_of(hash));
-        if let Some(Flight { load: WeakShare { start, .. }, terms, .. }) =
-            table.loads.get_mut(&flight_key)
+        let mut table = self.shard(hash);
+        if let Some(Flight { load: WeakShare { start, .. }, terms, .. }) = table.get::<E>(hash, key)
             && !terms.is_queued()
             && (start.ticket.seq < store.latest_tag()
                 || store.uptime().saturating_sub(start.at) > max_age)
@@ -403,7 +414,10 @@ impl<V: Send + Sync + 'static> Flights<V> {
 
     /// Returns the number of in-flight loads.
     pub fn count(&self) -> usize {
-        (0..SHARDS).map(|shard| self.shard(shard).loads.len()).sum()
+        self.shards
+            .iter()
+            .map(|it| it.lock().unwrap_or_else(PoisonError::into_inner).loads.len())
+            .sum()
     }
 }
 

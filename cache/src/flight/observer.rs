@@ -10,15 +10,14 @@ use std::time::Duration;
 
 use weft_proto::id::KeyHash;
 
+use super::Loads;
 use super::deadlock::{LoadId, Wait};
-use super::{Flight, FlightKey, Loads, shard_of};
 use crate::sync::quietly;
 
 /// A caller's wait for a load that it cannot join.
 pub struct Observer<C: Loads> {
     cache: Arc<C>,
-    shard: usize,
-    flight_key: FlightKey,
+    hash: KeyHash,
     load: LoadId,
     started_at: Duration,
     overdue_after: Duration,
@@ -28,7 +27,7 @@ pub struct Observer<C: Loads> {
 
 /// The wakers of a load's current observers. Dropping it wakes them.
 #[derive(Default)]
-pub(super) struct Observers(BTreeMap<LoadId, Waker>);
+pub(super) struct Observers(Option<BTreeMap<LoadId, Waker>>);
 
 impl<C: Loads> Observer<C> {
     /// Finds a current load of `key` with an accepted error type, unless it waits for the caller.
@@ -39,19 +38,16 @@ impl<C: Loads> Observer<C> {
         accepts: fn(TypeId) -> bool,
     ) -> Option<Self> {
         // In a forked child, inherited loads never finish and the lock may be held forever.
-        let shard = cache.store().is_here().then(|| shard_of(hash))?;
-        let table = cache.flights().shard(shard);
-        let (flight_key, flight) = table.error_types.iter().find_map(|&error_type| {
-            let flight_key: FlightKey = accepts(error_type).then(|| (key.into(), error_type))?;
-            let flight = table.loads.get(&flight_key)?;
-            flight.is_joinable(cache.store(), hash, key).then_some((flight_key, flight))
+        let mut table = cache.store().is_here().then(|| cache.flights().shard(hash))?;
+        let flight = table.find(hash, key, |flight| {
+            accepts(flight.error_type) && flight.is_joinable(cache.store(), hash, key)
         })?;
         let (load, started_at) = (flight.load.start.id, flight.load.start.at);
         let overdue_after = flight.terms.overdue_after;
         drop(table);
         let (cache, own_id) = (Arc::clone(cache), LoadId::new());
         let _wait = Wait::begin(load).ok()?;
-        Some(Self { cache, shard, flight_key, load, started_at, overdue_after, own_id, _wait })
+        Some(Self { cache, hash, load, started_at, overdue_after, own_id, _wait })
     }
 
     /// Returns the time until the load is overdue or reaches the age `limit`.
@@ -72,10 +68,11 @@ impl<C: Loads> Observer<C> {
     }
 
     fn with_observers<T>(&self, edit: impl FnOnce(&mut BTreeMap<LoadId, Waker>) -> T) -> Option<T> {
-        let mut table =
-            self.cache.store().is_here().then(|| self.cache.flights().shard(self.shard))?;
-        let Flight { load, observers, .. } = table.loads.get_mut(&self.flight_key)?;
-        (load.start.id == self.load).then(|| edit(&mut observers.0))
+        let Self { cache, hash, load, .. } = self;
+        let mut table = cache.store().is_here().then(|| cache.flights().shard(*hash))?;
+        table
+            .by_id(*hash, *load)
+            .map(|flight| edit(flight.into_mut().observers.0.get_or_insert_default()))
     }
 }
 
@@ -86,7 +83,10 @@ impl<C: Loads> Drop for Observer<C> {
 }
 
 impl Drop for Observers {
+    #[inline]
     fn drop(&mut self) {
-        std::mem::take(&mut self.0).into_values().for_each(|waker| quietly(|| waker.wake()));
+        if let Some(wakers) = self.0.take() {
+            wakers.into_values().for_each(|waker| quietly(|| waker.wake()));
+        }
     }
 }

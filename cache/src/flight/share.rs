@@ -1,14 +1,13 @@
 //! A caller's handle to a load, and the rule that decides whether it may use the value.
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::deadlock::{LoadId, Recursive, Wait};
 use super::shared_future::{SharedFuture, WeakSharedFuture};
-use super::{LoadError, LoadFailure, LoadResult, Output};
+use super::{LoadError, LoadFailure, LoadResult, Output, Validity};
 use crate::sync::quietly;
-use crate::{Held, Store, Ticket};
+use crate::{Store, Ticket};
 
 /// A caller's handle to a shared load.
 pub struct Share<V: Send + Sync + 'static, E> {
@@ -63,7 +62,13 @@ pub(super) struct WeakShare<V: Send + Sync + 'static> {
 impl Arrival {
     /// Returns the present moment.
     pub fn now<V: Send + Sync + 'static>(store: &Store<V>) -> Self {
-        Self { id: LoadId::new(), latest_tag: store.latest_tag(), at: store.uptime() }
+        let untimed = Self::untimed(store);
+        Self { at: store.uptime(), ..untimed }
+    }
+
+    /// Saves a caller that ignores [`Usable::age`] from reading the clock.
+    pub(super) fn untimed<V: Send + Sync + 'static>(store: &Store<V>) -> Self {
+        Self { id: LoadId::new(), latest_tag: store.latest_tag(), at: Duration::ZERO }
     }
 }
 
@@ -100,8 +105,9 @@ impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
     /// Returns [`LoadFailure`] if the load did not produce a value.
     pub async fn ended(self) -> Result<Landed<V>, LoadFailure<E>> {
         self.load.wait().await;
-        let Output { value, is_overtaken, .. } = self.load.output().map_err(LoadError::typed)?;
-        Ok(Landed { value: unshared(value), is_overtaken })
+        let landed = value_if(self.load, |_| true).map_err(LoadError::typed)?;
+        let (value, Validity { is_overtaken, .. }) = landed.expect("invariant: all are accepted");
+        Ok(Landed { value, is_overtaken })
     }
 
     /// Like [`ended`](Self::ended), but returns `None` if the value may predate an invalidation
@@ -115,14 +121,17 @@ impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
     }
 
     pub(super) fn output(self, arrival: Arrival) -> Result<Option<Usable<V>>, LoadError> {
-        let Output { value, is_overtaken, is_fenced, as_of } = self.load.output()?;
-        let is_usable = !is_overtaken
-            || self.is_new
-            || as_of > arrival.id
-            || is_fenced && self.start.ticket.seq >= arrival.latest_tag;
-        let began_at = if as_of > arrival.id { arrival.at } else { self.start.at };
-        let age = is_fenced.then(|| arrival.at.saturating_sub(began_at));
-        Ok(is_usable.then(|| Usable { value: unshared(value), age }))
+        let Self { start, is_new, load, .. } = self;
+        let is_usable = |Validity { is_overtaken, is_fenced, as_of }| {
+            !is_overtaken
+                || is_new
+                || as_of > arrival.id
+                || is_fenced && start.ticket.seq >= arrival.latest_tag
+        };
+        Ok(value_if(load, is_usable)?.map(|(value, Validity { is_fenced, as_of, .. })| {
+            let began_at = if as_of > arrival.id { arrival.at } else { start.at };
+            Usable { value, age: is_fenced.then(|| arrival.at.saturating_sub(began_at)) }
+        }))
     }
 
     pub(super) fn downgrade(&self) -> WeakShare<V> {
@@ -130,6 +139,19 @@ impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
     }
 }
 
-fn unshared<V: Clone + Send + Sync + 'static>(value: Arc<Held<V>>) -> V {
-    Arc::try_unwrap(value).map_or_else(|held| held.value().clone(), Held::into_value)
+/// Takes or clones the value of a load that has ended, unless `is_usable` rejects it.
+fn value_if<V: Clone + Send + Sync + 'static>(
+    load: SharedFuture<LoadResult<V>>,
+    is_usable: impl Fn(Validity) -> bool,
+) -> Result<Option<(V, Validity)>, LoadError> {
+    load.output(
+        |result| {
+            let Output { value, validity } = result?;
+            Ok(is_usable(validity).then(|| (value.into_value(), validity)))
+        },
+        |result| {
+            let Output { value, validity } = result.as_ref().map_err(Clone::clone)?;
+            Ok(is_usable(*validity).then(|| (value.value().clone(), *validity)))
+        },
+    )
 }

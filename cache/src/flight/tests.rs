@@ -46,7 +46,7 @@ fn contended_waiter_is_woken_when_the_poller_is_cancelled() {
     assert!(count.0.load(Ordering::SeqCst) > 0, "the remaining waiter must be woken");
     assert!(wait.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
     drop(wait);
-    assert_eq!(other.output(), 7);
+    assert_eq!(other.output(|taken| taken, Clone::clone), 7);
 }
 
 /// An executor that drops its task as soon as it is woken.

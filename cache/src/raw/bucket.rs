@@ -1,10 +1,11 @@
 //! A hash bucket in one cache line: seven slots, their access marks, and an overflow link.
 //!
-//! A slot is a node pointer with a hash [`Fingerprint`] in its upper bits, so only one lookup in
-//! thousands follows a wrong pointer. A mark counts recent hits. Readers update marks without
+//! A slot packs a node pointer with a hash [`Fingerprint`], so only one lookup in thousands
+//! follows a wrong pointer. A mark counts recent hits. Readers update marks without
 //! synchronisation, because a lost count is harmless. Everything else is written only under the
 //! lock of the bucket's shard.
 
+use std::hint::select_unpredictable;
 use std::num::NonZeroU32;
 use std::ptr::{self, NonNull};
 
@@ -20,27 +21,41 @@ pub(crate) const SLOTS: usize = 7;
 /// The value at which an access mark saturates.
 pub(crate) const MARK_MAX: u32 = 3;
 const MARK_BITS: usize = 2;
-/// Bit position of the fingerprint in a pointer. On Rust's 64-bit platforms, user-space addresses
-/// fit in 48 bits unless a process explicitly opts in to a larger address space.
-const FINGERPRINT_SHIFT: u32 = 48;
-const ADDRESS_MASK: usize = (1 << FINGERPRINT_SHIFT) - 1;
+/// The bits below the address in a slot. On Rust's 64-bit platforms, user-space addresses fit in the
+/// other 48 unless a process explicitly opts in to a larger address space.
+const FINGERPRINT_BITS: u32 = u16::BITS;
+/// The bits of an address that alignment leaves zero. They hold the number of its slot.
+const SLOT_MASK: usize = SLOTS.next_power_of_two() - 1;
 /// Bit position of the overflow link in `links`. The lower bits hold one main-set flag per slot. A
 /// link of 0 means none.
 const NEXT_SHIFT: u32 = 8;
 /// Maximum number of buckets per shard, limited by the width of the overflow link.
 const BUCKETS_MAX: usize = 1 << (u32::BITS - NEXT_SHIFT);
 
-/// The upper 16 bits of a hash, stored in the upper bits of a slot. Never zero.
+/// The upper 16 bits of a hash, stored in the lower bits of a slot. Zero only in a free slot.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Fingerprint(usize);
+pub(crate) struct Fingerprint(u16);
 
 impl Fingerprint {
     #[inline]
-    pub(crate) fn from_hash(hash: u64) -> Self {
-        // The assertion guarantees that the cast is lossless.
-        const { assert!(usize::BITS == 64, "fingerprints need the upper 16 bits of a 64-bit pointer") };
-        Self((hash >> FINGERPRINT_SHIFT) as usize | 1)
+    pub(crate) const fn from_hash(hash: u64) -> Self {
+        // Only 16 bits remain after the shift.
+        Self((hash >> (u64::BITS - FINGERPRINT_BITS)) as u16 | 1)
     }
+
+    /// Extracts the fingerprint from the contents of a slot.
+    #[inline]
+    fn of<V>(word: *mut Node<V>) -> Self {
+        Self(word.addr() as u16)
+    }
+}
+
+/// Extracts the node from the contents of a slot.
+#[inline]
+fn node_of<V>(word: *mut Node<V>) -> Option<NonNull<Node<V>>> {
+    const { assert!(usize::BITS == 64, "fingerprints need 16 spare bits of a 64-bit pointer") };
+    const { assert!(align_of::<Node<V>>() > SLOT_MASK) };
+    NonNull::new(word.map_addr(|addr| addr >> FINGERPRINT_BITS & !SLOT_MASK))
 }
 
 /// The raw contents of a slot, used only for comparison and never dereferenced.
@@ -83,11 +98,10 @@ impl<V> Bucket<V> {
     #[inline]
     fn matches(&self, slot: usize, fingerprint: Fingerprint) -> bool {
         // Relaxed: the value is only compared.
-        self.slots[slot].load(Relaxed).addr() >> FINGERPRINT_SHIFT == fingerprint.0
+        Fingerprint::of(self.slots[slot].load(Relaxed)) == fingerprint
     }
 
     /// Returns the slots that have this fingerprint, without a branch that could be mispredicted.
-    /// Readers stop at the first match instead, which is faster for a hot key.
     #[inline]
     pub(crate) fn matching(&self, fingerprint: Fingerprint) -> SlotSet {
         let bit = |slot| u32::from(self.matches(slot, fingerprint)) << slot;
@@ -105,6 +119,29 @@ impl<V> Bucket<V> {
         SlotSet(self.links.load(Relaxed) & SlotSet::ALL & SlotSet::ALL << first)
     }
 
+    /// Returns one of the nodes that have this fingerprint, and its slot.
+    ///
+    /// In a sparse table, nearly every entry is in the first slot. Otherwise the slot is random, and
+    /// a loop that stopped there would be mispredicted, so the others are searched without a branch.
+    #[inline]
+    pub(crate) fn any_matching<'g>(
+        &self,
+        fingerprint: Fingerprint,
+        _guard: &'g Guard,
+    ) -> Option<(usize, NodeRef<'g, V>)> {
+        // Pairs with the Release half of the swap in `set`, so the node is fully initialised.
+        let load = |slot: usize| self.slots[slot].load(Acquire);
+        let is_match = |word| Fingerprint::of(word) == fingerprint;
+        let mut word = load(0);
+        if !is_match(word) {
+            let select = |selected, word| select_unpredictable(is_match(word), word, selected);
+            word = Some((2..SLOTS).map(load).fold(load(1), select)).filter(|&it| is_match(it))?;
+        }
+        let node = node_of(word)?;
+        // SAFETY: See `node`.
+        Some((word.addr() >> FINGERPRINT_BITS & SLOT_MASK, unsafe { NodeRef::new(node) }))
+    }
+
     /// Returns the slot's node if it has this fingerprint.
     #[inline]
     pub(crate) fn node_matching<'g>(
@@ -113,23 +150,18 @@ impl<V> Bucket<V> {
         fingerprint: Fingerprint,
         _guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
-        // Pairs with the Release half of the swap in `set`, so the node is fully initialised.
         let word = self.slots[slot].load(Acquire);
-        if word.addr() >> FINGERPRINT_SHIFT != fingerprint.0 {
-            return None;
-        }
-        let node = NonNull::new(word.map_addr(|addr| addr & ADDRESS_MASK))?;
-        // SAFETY: The pointer was loaded from a slot while the guard was held. A writer that
-        // unlinks the node passes it to `RetiredNodes`, which does not free it until this guard is
-        // dropped, so the node outlives `'g`.
+        let node = node_of(word).filter(|_| Fingerprint::of(word) == fingerprint)?;
+        // SAFETY: See `node`.
         Some(unsafe { NodeRef::new(node) })
     }
 
     /// Returns the slot's node, if any.
     pub(crate) fn node<'g>(&self, slot: usize, _guard: &'g Guard) -> Option<NodeRef<'g, V>> {
-        let word = self.slots[slot].load(Acquire);
-        let node = NonNull::new(word.map_addr(|addr| addr & ADDRESS_MASK))?;
-        // SAFETY: See `node_matching`.
+        let node = node_of(self.slots[slot].load(Acquire))?;
+        // SAFETY: The pointer was loaded from a slot while the guard was held. A writer that
+        // unlinks the node passes it to `RetiredNodes`, which does not free it until this guard is
+        // dropped, so the node outlives `'g`.
         Some(unsafe { NodeRef::new(node) })
     }
 
@@ -149,8 +181,10 @@ impl<V> Bucket<V> {
         node: OwnedNode<V>,
     ) -> Option<Retired<V>> {
         let node = node.into_raw().as_ptr();
-        assert!(node.addr() <= ADDRESS_MASK, "addresses of more than 48 bits are not supported");
-        let word = node.map_addr(|addr| addr | fingerprint.0 << FINGERPRINT_SHIFT);
+        let fits = node.addr().leading_zeros() >= FINGERPRINT_BITS;
+        assert!(fits, "addresses of more than 48 bits are not supported");
+        let word =
+            node.map_addr(|addr| (addr | slot) << FINGERPRINT_BITS | usize::from(fingerprint.0));
         // Release publishes the new node. Acquire makes the old node, which another thread may have
         // written, visible.
         Self::retired(self.slots[slot].swap(word, AcqRel))
@@ -162,7 +196,7 @@ impl<V> Bucket<V> {
     }
 
     fn retired(word: *mut Node<V>) -> Option<Retired<V>> {
-        let node = NonNull::new(word.map_addr(|addr| addr & ADDRESS_MASK))?;
+        let node = node_of(word)?;
         // SAFETY: The swap unlinked the node from its slot, the only place where it was shared, so
         // this thread is its sole owner. Readers that found it earlier hold guards.
         Some(unsafe { Retired::new(node) })

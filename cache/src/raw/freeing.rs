@@ -10,16 +10,12 @@
 //! A list owns its nodes, which no reader can reach. Its lock is never held together with a shard's
 //! lock or while a value is dropped.
 
-use std::any::Any;
 use std::collections::VecDeque;
-use std::ops::Deref;
-use std::sync::Arc;
-use std::{mem, ptr};
+use std::mem;
 
 use crossbeam::utils::CachePadded;
 
 use super::node::OwnedNode;
-use super::prefetch::prefetch_for_write;
 use super::retired::Garbage;
 use crate::sync::{INTERLEAVED, Mutex, PoisonError};
 
@@ -92,29 +88,10 @@ impl<V: Send + Sync + 'static> FreeList<V> {
             self.nodes.extend(batch);
         }
         self.until_prefetch = self.nodes.len().min(GROUP);
-        for node in self.nodes.iter().skip(GROUP).take(GROUP) {
+        for node in self.nodes.iter_mut().skip(GROUP).take(GROUP) {
             node.prefetch_end();
-            plain_heap_address(node.as_ref().value()).into_iter().for_each(prefetch_for_write);
+            node.prefetch_value();
         }
         self.nodes.iter().skip(2 * GROUP).take(GROUP).for_each(OwnedNode::prefetch);
     }
-}
-
-/// Returns the heap address that dropping `value` touches first, for the standard library types
-/// that writers free. It is only a prefetch hint, and the type checks are resolved at compile time.
-#[inline]
-fn plain_heap_address<V: 'static>(value: &V) -> Option<*const u8> {
-    fn data<T: Deref + 'static>(value: &dyn Any) -> Option<*const u8> {
-        value.downcast_ref::<T>().map(|pointer| ptr::from_ref(&**pointer).cast())
-    }
-    let data = data::<String>(value)
-        .or_else(|| data::<Vec<u8>>(value))
-        .or_else(|| data::<Box<str>>(value))
-        .or_else(|| data::<Box<[u8]>>(value))
-        .or_else(|| data::<Arc<str>>(value))
-        .or_else(|| data::<Arc<[u8]>>(value))
-        .or_else(|| data::<Arc<String>>(value))
-        .or_else(|| data::<Arc<Vec<u8>>>(value))?;
-    // The two words before the data hold an `Arc`'s counts, or the header of a `malloc` block.
-    Some(data.wrapping_sub(2 * size_of::<usize>()))
 }

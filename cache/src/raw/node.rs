@@ -7,6 +7,7 @@
 //! offset, so a lookup can load it without waiting for the header.
 
 use std::alloc::{self, Layout};
+use std::any::Any;
 use std::marker::PhantomData;
 use std::mem::needs_drop;
 use std::ptr::{self, NonNull};
@@ -16,7 +17,7 @@ use crate::sync::atomic::AtomicU32;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::quietly;
 
-use super::prefetch::{LINE_BYTES, prefetch, prefetch_for_write};
+use super::prefetch::{LINE_BYTES, prefetch, prefetch_for_write, prefetch_through_first_word};
 use crate::clock::Tick;
 
 /// Width of the key length in `lengths`. It is followed by the tag count and the policy number.
@@ -136,6 +137,26 @@ impl<V> OwnedNode<V> {
     /// the node should already be in the CPU cache.
     pub(super) fn prefetch_end(&self) {
         prefetch(self.as_ref().tags().as_ptr_range().end.wrapping_byte_add(2 * size_of::<usize>()));
+    }
+
+    /// Prefetches the memory that dropping the value probably touches first. The node should
+    /// already be in the CPU cache. The type checks are resolved at compile time.
+    #[inline]
+    pub(super) fn prefetch_value(&mut self)
+    where
+        V: 'static,
+    {
+        // SAFETY: The node is initialised, exclusively owned, and borrowed with `self`.
+        let value = unsafe { &mut self.node.as_mut().value };
+        let any: &dyn Any = value;
+        let text = || any.downcast_ref::<String>().map(|text| text.as_ptr());
+        if let Some(data) = any.downcast_ref::<Vec<u8>>().map(Vec::as_ptr).or_else(text) {
+            // The word before the data is the header of a `malloc` block.
+            prefetch_for_write(data.wrapping_sub(size_of::<usize>()));
+        } else if needs_drop::<V>() {
+            // An `Arc` or a `Box` begins with its pointer.
+            prefetch_through_first_word(value);
+        }
     }
 
     pub(crate) fn as_ref(&self) -> NodeRef<'_, V> {
@@ -263,6 +284,11 @@ impl<'g, V> NodeRef<'g, V> {
     #[inline]
     pub(crate) fn value(self) -> &'g V {
         &self.node().value
+    }
+
+    #[inline]
+    pub(crate) fn has_tags(self) -> bool {
+        Node::<V>::tag_count(self.node().lengths) != 0
     }
 
     #[inline]

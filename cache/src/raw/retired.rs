@@ -7,17 +7,21 @@
 //! Readers never free anything, and the writer that runs the collector only moves batches between
 //! lists.
 
+use std::iter;
 use std::ptr::NonNull;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::Relaxed;
-use crate::sync::{Guard, Home, INTERLEAVED, SegQueue, drop_later, quietly, stores_leaving};
+use crate::sync::{
+    Guard, Home, INTERLEAVED, SegQueue, drop_later, drop_store_later, quietly, stores_leaving,
+};
 
 use super::node::{Node, OwnedNode};
 use super::prefetch::{LINE_BYTES, prefetch_for_write};
 use crate::removal::{Listener, Removal, RemovalCause};
+use crate::settings::is_foreign;
 
 /// Number of nodes that are retired together. Larger batches cost less per node, but each of up to
 /// 64 shards keeps a partial batch in memory.
@@ -76,7 +80,7 @@ struct GarbageInner<V> {
     home: Home,
     /// Batches for writers to free. Bounded by the number of retired nodes, and so by the number of
     /// insertions.
-    batches: SegQueue<Vec<OwnedNode<V>>>,
+    batches: DeferredDrop<SegQueue<Vec<OwnedNode<V>>>>,
     /// The number and the total weight of values waiting for the drop thread.
     backlog: AtomicU64,
     backlog_weight: AtomicU64,
@@ -112,6 +116,16 @@ impl<V> Drop for Notifications<V> {
             let removal = Removal { key: entry.key(), value: entry.value(), cause };
             quietly(|| listener(&removal));
         }
+    }
+}
+
+/// Nodes that have left the CPU cache. Dropping them one by one would wait for each miss in turn.
+struct ColdNodes<V: 'static>(Vec<OwnedNode<V>>);
+
+impl<V: 'static> Drop for ColdNodes<V> {
+    fn drop(&mut self) {
+        self.0.iter().for_each(OwnedNode::prefetch);
+        self.0.iter_mut().for_each(OwnedNode::prefetch_value);
     }
 }
 
@@ -151,7 +165,7 @@ impl<V: Send + Sync + 'static> Garbage<V> {
             backlog_weight_max: weight_max,
             listener: DeferredDrop { item: listener, dispose: drop_later },
             home: Home::here(),
-            batches: SegQueue::new(),
+            batches: DeferredDrop { item: Some(SegQueue::new()), dispose: dispose_of_batches },
             backlog: AtomicU64::new(0),
             backlog_weight: AtomicU64::new(0),
             retired_weight: AtomicU64::new(0),
@@ -182,7 +196,7 @@ impl<V: Send + Sync + 'static> Garbage<V> {
 
     /// Takes a batch for a writer to free.
     pub(super) fn pop(&self) -> Option<Vec<OwnedNode<V>>> {
-        self.0.batches.pop()
+        self.0.batches.item.as_ref()?.pop()
     }
 
     /// Frees a node from [`pop`](Self::pop).
@@ -244,9 +258,20 @@ impl<V: Send + Sync + 'static> Garbage<V> {
         }
         let batch: Vec<_> = batch.map(|(node, _)| node).collect();
         if self.0.is_foreign {
-            self.discard(batch, values, weight);
-        } else {
-            self.0.batches.push(batch);
+            self.discard(ColdNodes(batch), values, weight);
+        } else if let Some(batches) = &self.0.batches.item {
+            batches.push(batch);
+        }
+    }
+}
+
+/// Drops what a store's writers have left. Any thread may be collecting, including the event loop,
+/// so destructors that writers were allowed to run go to the drop thread.
+fn dispose_of_batches<V: Send + 'static>(batches: SegQueue<Vec<OwnedNode<V>>>) {
+    if is_foreign::<V>() && stores_leaving() <= STORE_BACKLOG_MAX {
+        let left: Vec<_> = iter::from_fn(|| batches.pop()).collect();
+        if !left.is_empty() {
+            drop_store_later(left);
         }
     }
 }

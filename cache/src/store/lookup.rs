@@ -14,6 +14,7 @@ use super::{Store, lock};
 use crate::clock::Tick;
 use crate::entry::Entry;
 use crate::horizon::BootTime;
+use crate::lease::is_leased;
 use crate::raw::{Bucket, Fingerprint, NodeRef, SLOTS};
 use crate::sync::{Guard, pin};
 
@@ -86,8 +87,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// Not inlined, like [`is_unexpired`](Self::is_unexpired). Both read a clock, which costs more
-    /// than the call, and without them a plain hit is small enough to be inlined.
+    /// Not inlined, like [`is_unexpired`](Self::is_unexpired). Both may read the precise clock,
+    /// which costs more than the call, and without them a plain hit is small enough to be inlined.
     #[inline(never)]
     fn find_bounded<'g, const IS_COUNTED: bool>(
         &'g self,
@@ -151,10 +152,11 @@ impl<V: Send + Sync + 'static> Store<V> {
         let base = self.shard_of(hash) * self.stride;
         let mut bucket = &self.buckets[base + self.home_bucket(hash)];
         loop {
-            for slot in 0..SLOTS {
-                if let Some(node) = bucket.node_matching(slot, fingerprint, guard)
-                    && keys_equal(node.key(), key)
-                {
+            if let Some((slot, node)) = bucket.any_matching(fingerprint, guard) {
+                if keys_equal(node.key(), key) {
+                    return Some((bucket, slot, node));
+                }
+                if let Some((slot, node)) = find_among_twins(bucket, fingerprint, key, guard) {
                     return Some((bucket, slot, node));
                 }
             }
@@ -171,7 +173,12 @@ impl<V: Send + Sync + 'static> Store<V> {
         node: NodeRef<'g, V>,
     ) -> Option<NodeRef<'g, V>> {
         let expires = node.expires();
-        if expires != Tick::NEVER && !self.is_unexpired(node, expires, IS_COUNTED)
+        // Most entries with an expiry need only the coarse clock, which is cheap enough to inline.
+        let is_plainly_live = expires == Tick::NEVER
+            || !self.policies.act_on_hit()
+                && !is_leased(node)
+                && self.clock.is_well_before(expires);
+        if !is_plainly_live && !self.is_unexpired(node, expires, IS_COUNTED)
             || self.fence.is_dead(node)
         {
             return None;
@@ -301,6 +308,21 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
         (end < self.buckets.len()).then_some(end)
     }
+}
+
+/// Searches a bucket in which another key has the same fingerprint.
+#[cold]
+#[inline(never)]
+fn find_among_twins<'g, V>(
+    bucket: &Bucket<V>,
+    fingerprint: Fingerprint,
+    key: &[u8],
+    guard: &'g Guard,
+) -> Option<(usize, NodeRef<'g, V>)> {
+    (0..SLOTS).find_map(|slot| {
+        let node = bucket.node_matching(slot, fingerprint, guard)?;
+        (node.key() == key).then_some((slot, node))
+    })
 }
 
 /// Compares two keys inline, word by word. For most keys, calling `memcmp` would take longer than

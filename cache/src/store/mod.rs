@@ -104,8 +104,8 @@ pub struct Store<V> {
     /// Round-robin cursor that selects the shard to evict from when the store is overweight.
     eviction_cursor: AtomicU64,
     settings: Settings<V>,
-    /// Whether an entry with an expiry was ever stored.
-    any_expiry: AtomicBool,
+    /// Whether a hit has shortened an entry's life, which the deadlines of sweeps do not reflect.
+    is_expiry_advanced: AtomicBool,
     /// The bits of [`Usage`].
     usage: AtomicU32,
     attached_keys: AttachedKeys,
@@ -157,7 +157,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             weight: CachePadded::new(AtomicU64::new(0)),
             eviction_cursor: AtomicU64::new(0),
             settings,
-            any_expiry: AtomicBool::new(false),
+            is_expiry_advanced: AtomicBool::new(false),
             usage: AtomicU32::new(0),
             attached_keys: AttachedKeys::default(),
             sweep: Mutex::new(SweepState::default()),
@@ -573,9 +573,6 @@ impl<V: Send + Sync + 'static> Store<V> {
         if ttl.is_none() && idle == 0 && adaptive.is_none() {
             return (Tick::NEVER, Tick::NEVER);
         }
-        if !self.has_expiring_entries() {
-            self.any_expiry.store(true, Relaxed);
-        }
         let now = Duration::from_nanos(self.clock.nanos());
         let after = |time: Duration| Tick(ticks(now.saturating_add(time)).min(u32::MAX - 1));
         let jitter = policy.jitter.unwrap_or(self.settings.jitter);
@@ -736,10 +733,6 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     fn shard_count(&self) -> usize {
         self.shards.len()
-    }
-
-    fn has_expiring_entries(&self) -> bool {
-        self.any_expiry.load(Relaxed)
     }
 
     fn wake(&self) {

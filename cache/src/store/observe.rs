@@ -9,6 +9,7 @@ use crate::adaptive::{AdaptiveTtl, AdaptiveTtls, Adjustment};
 use crate::clock::Tick;
 use crate::fence::is_from_other_region;
 use crate::raw::{Header, NodeRef};
+use crate::sync::atomic::Ordering::Release;
 use crate::sync::pin;
 
 impl<V: Send + Sync + 'static> Store<V> {
@@ -92,6 +93,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         };
         if adjusted != expires {
             node.change_expiry(expires, adjusted);
+        }
+        if adjusted < expires {
+            // Pairs with the Acquire in `sweep_due`, so that the sweep sees the new expiry.
+            self.is_expiry_advanced.swap(true, Release);
         }
     }
 

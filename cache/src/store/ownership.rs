@@ -11,8 +11,8 @@ use std::mem;
 
 use super::{Shards, Store, lock};
 use crate::error::NotStored;
-use crate::raw::{Bucket, Garbage, OwnedNode, STORE_BACKLOG_MAX, Zeroed};
-use crate::settings::Weigher;
+use crate::raw::{Bucket, FreeLists, Garbage, OwnedNode, STORE_BACKLOG_MAX, Zeroed};
+use crate::settings::{Weigher, is_foreign};
 use crate::sync::{ask_again_for_threads, drop_rejected, drop_store_later, stores_leaving};
 
 /// Maximum number of entries that are freed inline when a cache is dropped, if that runs no
@@ -112,13 +112,16 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
         let weigher = self.settings.weigher.take();
         let is_plain = !self.settings.is_foreign && weigher.is_none();
+        // Writers may have been allowed to run a destructor that the event loop must not.
+        let is_cheap = !is_foreign::<V>() && self.len() <= INLINE_FREE_MAX;
         // Free inline if another cache's destructors are blocking the drop thread, so that memory
         // is not held indefinitely.
-        if is_plain && (self.len() <= INLINE_FREE_MAX || stores_leaving() > STORE_BACKLOG_MAX) {
+        if is_plain && (is_cheap || stores_leaving() > STORE_BACKLOG_MAX) {
             return;
         }
         let (buckets, shards) = (mem::take(&mut self.buckets), mem::take(&mut self.shards));
-        drop_store_later(Contents { buckets, shards, _weigher: weigher });
+        let _free_lists = mem::replace(&mut self.free_lists, FreeLists::new());
+        drop_store_later(Contents { buckets, shards, _free_lists, _weigher: weigher });
     }
 }
 
@@ -126,6 +129,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 struct Contents<V> {
     buckets: Zeroed<Bucket<V>>,
     shards: Shards<V>,
+    _free_lists: FreeLists<V>,
     _weigher: Option<(Weigher<V>, u64)>,
 }
 

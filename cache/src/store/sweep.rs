@@ -3,6 +3,9 @@
 //! The driver calls [`Store::housekeep`], which does a bounded amount of work and returns the delay
 //! until the next call. Reads never return a dead entry, swept or not. Apart from memory use, only
 //! the removal of unattached entries after a lease's expiry depends on it.
+//!
+//! A sweep after a bulk invalidation visits every entry. A periodic sweep visits only the buckets
+//! whose [deadline](crate::deadlines) has passed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,17 +14,21 @@ use super::Store;
 use super::restore::RESTORE_TIMEOUT;
 use super::stale::SweepStarts;
 use crate::clock::Tick;
-use crate::shard::Shard;
+use crate::deadlines::GROUP_BUCKETS;
+use crate::raw::NodeRef;
+use crate::shard::{Shard, WriteContext};
 use crate::sync::atomic::AtomicBool;
 use crate::sync::atomic::Ordering::{Acquire, Release};
 use crate::sync::{MutexGuard, PoisonError, pin};
 
 /// Buckets swept per lock acquisition: a few hundred entries, or tens of microseconds.
 const STEP_BUCKETS: usize = 64;
+/// Deadlines checked per lock acquisition, which take a few microseconds.
+const STEP_DEADLINES: usize = 4_096;
 /// Steps per call, which take about a millisecond in total.
 const STEPS_PER_CALL: usize = 64;
-/// Interval between sweeps while entries can expire. Under continuous invalidation, the pause after
-/// a sweep equals that sweep's duration, capped at this value.
+/// Interval between periodic sweeps. Under continuous invalidation, the pause after a complete
+/// sweep equals that sweep's duration, capped at this value.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before the driver is woken again for a sweep that was already requested, in case its
 /// thread has exited.
@@ -50,11 +57,13 @@ pub(super) struct SweepState {
 
 #[derive(Clone, Copy)]
 struct SweepCursor {
-    start: SweepStarts,
+    /// `None` if the sweep visits only the buckets that are due.
+    complete: Option<SweepStarts>,
     /// Start time, in nanoseconds since the store was created.
     started_at: u64,
     shard: usize,
-    bucket: usize,
+    /// The next group of buckets.
+    group: usize,
 }
 
 /// The work that remains after a sweep.
@@ -163,39 +172,59 @@ impl<V: Send + Sync + 'static> Store<V> {
     fn sweep_some(&self) -> bool {
         let Some(mut cursor) = self.sweep_due() else { return false };
         for _ in 0..STEPS_PER_CALL {
-            if cursor.shard == self.shard_count() {
-                let finished = FinishedSweep::new(cursor.start);
-                let mut sweep = self.sweep();
-                // If two sweeps overlap, report the one that started later, which covers more.
-                if sweep.finished.as_ref().is_none_or(|other| other.start <= cursor.start) {
-                    sweep.finished = Some(finished);
-                }
-                let now = self.clock.nanos();
-                sweep.idle_since = Some(Tick::at(now));
-                sweep.not_before = now
-                    + now.saturating_sub(cursor.started_at).min(SWEEP_INTERVAL.as_nanos() as u64);
-                return false;
+            let step = |shard: &mut _, context: &WriteContext<'_, V>| {
+                self.sweep_step(shard, context, cursor)
+            };
+            match self.with_shard(cursor.shard, step) {
+                Some(group) => cursor.group = group,
+                None => (cursor.shard, cursor.group) = (cursor.shard + 1, 0),
             }
-            let more = self.with_shard(cursor.shard, |shard, context| {
-                if shard.is_empty() {
-                    return false;
-                }
-                let end = (cursor.bucket + STEP_BUCKETS).min(context.buckets.len());
-                for bucket in cursor.bucket..end {
-                    shard.sweep(context, bucket, |node| {
-                        self.should_sweep(node).then(|| self.removal_cause(node))
-                    });
-                }
-                end < context.buckets.len()
-            });
-            if more {
-                cursor.bucket += STEP_BUCKETS;
-            } else {
-                (cursor.shard, cursor.bucket) = (cursor.shard + 1, 0);
+            if cursor.shard == self.shard_count() {
+                self.finish_sweep(cursor);
+                return false;
             }
         }
         self.sweep().in_progress = Some(cursor);
         true
+    }
+
+    /// Sweeps a part of a shard. Returns the group to continue with, or `None` at the shard's end.
+    fn sweep_step(
+        &self,
+        shard: &mut Shard<V>,
+        context: &WriteContext<'_, V>,
+        cursor: SweepCursor,
+    ) -> Option<usize> {
+        let is_complete = cursor.complete.is_some();
+        if shard.is_empty() || !is_complete && shard.deadlines.is_unused() {
+            return None;
+        }
+        let groups = context.buckets.len().div_ceil(GROUP_BUCKETS);
+        let (mut next, mut swept) = (cursor.group, 0);
+        while next < groups.min(cursor.group + STEP_DEADLINES) && swept < STEP_BUCKETS {
+            if is_complete || shard.deadlines.is_due(next, Tick::at(cursor.started_at)) {
+                let cause = |node: NodeRef<'_, V>| {
+                    self.should_sweep(node).then(|| self.removal_cause(node))
+                };
+                shard.sweep(context, next, cause);
+                swept += GROUP_BUCKETS;
+            }
+            next += 1;
+        }
+        (next < groups).then_some(next)
+    }
+
+    fn finish_sweep(&self, cursor: SweepCursor) {
+        let finished = cursor.complete.map(FinishedSweep::new);
+        let (mut sweep, now) = (self.sweep(), self.clock.nanos());
+        sweep.idle_since = Some(Tick::at(now));
+        let Some(finished) = finished else { return };
+        // If two sweeps overlap, report the one that started later, which covers more.
+        if sweep.finished.as_ref().is_none_or(|other| other.start <= finished.start) {
+            sweep.finished = Some(finished);
+        }
+        sweep.not_before =
+            now + now.saturating_sub(cursor.started_at).min(SWEEP_INTERVAL.as_nanos() as u64);
     }
 
     /// Takes the sweep in progress, or starts one if it is due. The caller proceeds without the
@@ -209,16 +238,18 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
         let idle_since = *sweep.idle_since.get_or_insert(now);
         let pause = Duration::from_nanos(now.nanos().saturating_sub(idle_since.nanos()));
-        let due = self.has_expiring_entries() && pause >= SWEEP_INTERVAL;
+        let due = pause >= SWEEP_INTERVAL;
         // Complete the previous sweep first. Otherwise, under continuous invalidation, none would
         // ever complete.
         let is_requested = sweep.requested_at.is_some() && started_at >= sweep.not_before;
         if sweep.finished.is_some() || !(is_requested || due) {
             return None;
         }
-        sweep.requested_at = None;
+        let is_complete =
+            sweep.requested_at.take().is_some() | self.is_expiry_advanced.swap(false, Acquire);
         drop(sweep);
-        Some(SweepCursor { start: self.begin_sweep(), started_at, shard: 0, bucket: 0 })
+        let complete = is_complete.then(|| self.begin_sweep());
+        Some(SweepCursor { complete, started_at, shard: 0, group: 0 })
     }
 
     fn sweep(&self) -> MutexGuard<'_, SweepState> {

@@ -34,6 +34,7 @@ pub use epoch::Guard;
 pub use executor::{DECODES, LOG, ask_again_for_threads, contain};
 pub use fork::{after_fork, before_fork, forked};
 pub use process::Home;
+pub(crate) use wakers::PanicSafeWaker;
 pub use wakers::{contained, woken};
 pub use worker::Worker;
 

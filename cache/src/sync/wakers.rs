@@ -14,7 +14,19 @@ use super::executor::contain;
 
 /// Wraps an application waker. The `Option` allows catching a panic from the waker's destructor
 /// too.
-struct PanicSafeWaker(Option<Waker>);
+pub(crate) struct PanicSafeWaker(Option<Waker>);
+
+impl PanicSafeWaker {
+    #[inline]
+    pub(crate) fn new(waker: &Waker) -> Self {
+        Self(Some(waker.clone()))
+    }
+
+    pub(crate) fn wake(mut self) {
+        let waker = self.0.take();
+        let _ = contain(|| waker.into_iter().for_each(Waker::wake));
+    }
+}
 
 impl Wake for PanicSafeWaker {
     fn wake(self: Arc<Self>) {
@@ -28,6 +40,7 @@ impl Wake for PanicSafeWaker {
 }
 
 impl Drop for PanicSafeWaker {
+    #[inline]
     fn drop(&mut self) {
         let waker = self.0.take();
         let _ = contain(|| drop(waker));
@@ -36,7 +49,7 @@ impl Drop for PanicSafeWaker {
 
 /// Wraps a waker so that its panics are caught.
 pub fn contained(waker: &Waker) -> Waker {
-    Waker::from(Arc::new(PanicSafeWaker(Some(waker.clone()))))
+    Waker::from(Arc::new(PanicSafeWaker::new(waker)))
 }
 
 /// Awaits a future that a Weft thread will wake, giving it only [`contained`] wakers.

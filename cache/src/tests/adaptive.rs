@@ -86,6 +86,15 @@ fn dynamic_ttl_shrinks_again_from_the_maximum() {
 }
 
 #[test]
+fn sweep_follows_an_expiry_that_a_hit_has_shortened() {
+    let fixture = dynamic(|_| {});
+    assert_eq!(lifetimes(&fixture, COLD, 4, 3 * SECOND), [30, 25, 20, 15]);
+    let (time, store) = &fixture;
+    time.advance(13 * SECOND, store);
+    assert!(store.is_empty(), "the entry outlived its 15 s by more than a sweep");
+}
+
+#[test]
 fn dynamic_ttl_ignores_writes_peeks_and_entries_with_their_own_ttl() {
     let (_, store) = dynamic(|settings| settings.idle = Some(SECOND));
     for _ in 0..5 {

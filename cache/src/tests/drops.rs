@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use super::{StoreExt, hash_of, store};
+use crate::sync::collect_rest;
 use crate::{EntryMeta, Settings, Store, TimeSource};
 
 /// A value whose destructor acquires its lock, if it has one.
@@ -76,7 +77,28 @@ fn panicking_destructor_does_not_leak_other_values() {
 }
 
 #[test]
+fn small_cache_of_plain_values_is_freed_inline() {
+    let (mut store, value) = (store(1_000), Arc::new(String::new()));
+    (0..100).for_each(|number| store.put(hash_of(number), b"k", Arc::clone(&value)));
+    store.retire();
+    assert_eq!(store.len(), 100);
+    drop(store);
+    assert_eq!(Arc::strong_count(&value), 1);
+}
+
+#[test]
 fn large_cache_of_plain_values_is_freed_on_the_drop_thread() {
+    let (mut store, value) = (store(20_000), Arc::new(String::new()));
+    (0..10_000).for_each(|number| store.put(hash_of(number), b"k", Arc::clone(&value)));
+    store.retire();
+    assert_eq!(store.len(), 0, "the entries have left the store, which is still alive");
+    while Arc::strong_count(&value) > 1 {
+        thread::yield_now();
+    }
+}
+
+#[test]
+fn destructors_left_by_writers_run_on_the_drop_thread() {
     /// Reports the thread that drops it.
     struct DropReporter(mpsc::SyncSender<thread::ThreadId>);
     impl Drop for DropReporter {
@@ -84,7 +106,7 @@ fn large_cache_of_plain_values_is_freed_on_the_drop_thread() {
             self.0.send(thread::current().id()).expect("receiver is alive");
         }
     }
-    for (entries, is_inline) in [(100, true), (10_000, false)] {
+    for entries in [100, 10_000] {
         let settings = Settings { is_foreign: false, ..Settings::new(TimeSource::default()) };
         let mut store = Store::new(settings).unwrap();
         let (tx, rx) = mpsc::sync_channel(entries as usize);
@@ -95,11 +117,14 @@ fn large_cache_of_plain_values_is_freed_on_the_drop_thread() {
                 .unwrap();
         }
         drop(tx);
+        // These wait for the collector, which any thread may run after the store is gone.
+        store.apply(&(0..entries).map(|number| hash_of(number).0).step_by(2).collect::<Vec<_>>());
         store.retire();
         drop(store);
+        while !collect_rest() {}
         // The iterator ends when the last value is dropped.
         let dropped_inline: Vec<_> =
             rx.iter().map(|thread| thread == thread::current().id()).collect();
-        assert_eq!(dropped_inline, vec![is_inline; entries as usize]);
+        assert_eq!(dropped_inline, vec![false; entries as usize]);
     }
 }

@@ -207,6 +207,62 @@ fn sweeps_pause_as_long_as_they_run_under_continuous_invalidation() {
     assert!(paused * 4 > worked * 3, "swept for {worked:?}, paused for {paused:?}");
 }
 
+/// Runs housekeeping for `duration`. Returns the number of calls that had to be continued at once,
+/// each of which has swept about 14,000 entries.
+fn busy_calls(time: &ManualClock, store: &Store<()>, duration: Duration) -> usize {
+    let (end, mut busy) = (time.0.load(Relaxed) + duration.as_nanos() as u64, 0);
+    while time.0.load(Relaxed) < end {
+        let delay = store.housekeep();
+        busy += usize::from(delay.is_zero());
+        time.0.fetch_add(delay.as_nanos() as u64, Relaxed);
+    }
+    busy
+}
+
+#[test]
+fn sweep_visits_only_the_entries_that_are_due() {
+    let (time, store) = store(|settings| {
+        (settings.capacity, settings.ttl) = (100_000, Some(3_600 * SECOND));
+    });
+    (0..80_000).for_each(|number| store.put(hash_of(number), b"k", ()));
+    let kept = store.len();
+    let soon = EntryMeta { ttl: Some(20 * SECOND), ..EntryMeta::default() };
+    for number in 80_000..80_050 {
+        store.write(store.begin_fill(), hash_of(number), b"k", (), soon).unwrap();
+    }
+    assert_eq!(busy_calls(&time, &store, 27 * SECOND), 0);
+    assert_eq!(store.len(), kept, "short-lived entries are removed within one interval");
+    assert_eq!(busy_calls(&time, &store, 3_570 * SECOND), 0);
+    assert!(busy_calls(&time, &store, 10 * SECOND) > 0 && store.is_empty());
+}
+
+#[test]
+fn sweep_follows_an_expiry_that_hits_have_extended() {
+    let (time, store) = store(|settings| settings.idle = Some(8 * SECOND));
+    store.put(hash_of(1), b"k", ());
+    for _ in 0..5 {
+        time.advance(7 * SECOND, &store);
+        assert_eq!(store.get(hash_of(1), b"k"), Some(()));
+    }
+    time.advance(15 * SECOND, &store);
+    assert!(store.is_empty());
+}
+
+#[test]
+fn sweep_removes_the_entries_of_an_ended_lease() {
+    let (time, store) = store(|_| {});
+    store.keep_lease(b"session", Some(3_600 * SECOND)).unwrap();
+    let ticket = store.begin_fill();
+    let tags = [store.lease_tag(b"session", ticket).unwrap()];
+    let meta = EntryMeta { tags: &tags, ..EntryMeta::default() };
+    store.fill(ticket, hash_of(1), b"k", (), meta).unwrap();
+    time.advance(20 * SECOND, &store);
+    assert_eq!(store.len(), 1);
+    store.end_leases();
+    time.advance(7 * SECOND, &store);
+    assert!(store.is_empty());
+}
+
 #[test]
 fn sweep_skips_empty_shards() {
     let (_time, store) = store(|settings| settings.capacity = 1_000_000);
