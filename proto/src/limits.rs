@@ -154,12 +154,15 @@ pub const LAGGING_AFTER: Duration = Duration::from_secs(1);
 
 /// Maximum bytes of a stream received before an acknowledgement is sent.
 pub const ACK_BYTES: usize = 32 * 1024;
-/// Maximum delay before received records are acknowledged.
-pub const ACK_DELAY: Duration = Duration::from_millis(20);
+/// Maximum delay before received records are acknowledged. A sender that is waiting asks sooner.
+pub const ACK_DELAY: Duration = Duration::from_millis(100);
 
 /// Delays after which an idle sender repeats its head, so that receivers detect tail loss.
+///
+/// The first is the longest that, with [`REORDER_MAX`], repairs a loss within two round trips and
+/// 25 ms.
 pub const BEACON_DELAYS: [Duration; 3] =
-    [Duration::from_millis(5), Duration::from_millis(25), Duration::from_millis(125)];
+    [Duration::from_millis(15), Duration::from_millis(35), Duration::from_millis(125)];
 
 /// Maximum number of ranges in a pull. Fits in [`PACKET_BYTES_LEAST`].
 pub const PULL_RANGES_MAX: usize = 14;

@@ -289,8 +289,8 @@ fn seconds(seconds: f64) -> Duration {
 /// Applies an invalidation here and queues it, without blocking. If its commit is in doubt, the
 /// library publishes it again later.
 ///
-/// A wait for zero peers marks the record as urgent. Receivers would otherwise delay by 5 ms the
-/// acknowledgement that the caller waits for next. If the queue is full, dropping the wait still
+/// A wait for zero peers marks the record as urgent. The wait that the caller starts next would
+/// otherwise send every receiver a request for its acknowledgement. If the queue is full, dropping the wait still
 /// publishes, if necessary for the whole namespace.
 fn publish<K: AsRef<[u8]> + Send>(
     invalidation: Invalidate<'_, K>,

@@ -38,6 +38,8 @@ pub(super) struct AckWaits {
     lacks_members: bool,
     /// The stream that the sequence numbers belong to.
     origin: Option<Origin>,
+    /// The latest record that was urgent, which receivers acknowledge without being asked.
+    last_urgent: Seq,
     /// The last waiter ID assigned.
     last_id: u64,
     scanned_at: Instant,
@@ -147,9 +149,11 @@ impl AckWaits {
             self.confirm(node, now, peer, key..=key);
         }
         self.complete_satisfied(key..=key);
-        // An urgent batch already requests acknowledgements.
+        if is_urgent {
+            self.last_urgent = self.last_urgent.max(seq);
+        }
         if !self.waiting.is_empty() {
-            node.ask_for_confirmations(now, !is_urgent);
+            node.ask_for_confirmations(now, seq > self.last_urgent);
         }
     }
 

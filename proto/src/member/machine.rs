@@ -272,6 +272,10 @@ impl Membership {
         {
             return;
         }
+        if matches!(timer, Timer::PeriodicGossip(_)) && !self.needs_gossip_timer() {
+            self.timers.parked_gossip = Some(timer);
+            return;
+        }
         let probe = matches!(timer, Timer::ProbeRandomMember(_)).then(|| timer.clone());
         // An error means that the process was paused during a probe, which foca recovers from.
         let result = self.foca.handle_timer(timer, &mut self.outbox);
@@ -285,6 +289,12 @@ impl Membership {
             // Without this timer, the failure detector would stop permanently.
             self.timers.set_swim(now, probe, self.config.probe_period);
         }
+    }
+
+    /// Returns `true` if there is news to gossip. During a suspicion the timer also runs, because
+    /// its lateness reveals a pause of this process, which extends the suspect's time.
+    fn needs_gossip_timer(&self) -> bool {
+        self.foca.updates_backlog() > 0 || !self.suspicions.is_empty()
     }
 
     /// Requests the member list from another random member, as long as such requests reveal new
@@ -487,6 +497,12 @@ impl Membership {
             // Handling a notification can call into foca again, so drain the outbox after each one.
             let Some(notice) = self.outbox.notices.pop_front() else { break };
             self.handle_notice(now, notice);
+        }
+        if self.needs_gossip_timer()
+            && let Some(timer) = self.timers.parked_gossip.take()
+        {
+            // A running timer would be half a period away on average.
+            self.timers.set_swim(now, timer, self.config.gossip_period / 2);
         }
         let members = self.view.live_len() + 1;
         if members != self.configured_size {

@@ -166,6 +166,10 @@ impl Suspicions {
         });
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
         assert!(self.0.len() <= SUSPICIONS_MAX);

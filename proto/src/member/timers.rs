@@ -85,6 +85,8 @@ pub(super) struct Timers {
     heap: BinaryHeap<Reverse<Entry>>,
     last_seq: u64,
     token: Option<TimerToken>,
+    /// foca's gossip timer, while it would only wake an idle peer.
+    pub(super) parked_gossip: Option<Timer<FocaIdentity>>,
 }
 
 impl Timers {
@@ -100,7 +102,7 @@ impl Timers {
             && self.token != Some(*token)
         {
             let token = *token;
-            self.token = Some(token);
+            (self.token, self.parked_gossip) = (Some(token), None);
             self.heap.retain(|Reverse(entry)| match &entry.event {
                 TimerEvent::Swim(timer) => token_of(timer).is_none_or(|t| t == token),
                 _ => true,
@@ -133,6 +135,7 @@ impl Timers {
     }
 
     pub(super) fn clear(&mut self) {
+        self.parked_gossip = None;
         self.heap.clear();
     }
 }

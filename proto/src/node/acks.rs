@@ -39,7 +39,7 @@ impl Node {
     /// Requests acknowledgements from members that are behind. Call this in every loop iteration
     /// while a caller is waiting.
     ///
-    /// Requests start a few milliseconds after the last record, or now if `immediately` is set,
+    /// Requests start in a few milliseconds, or now if `immediately` is set,
     /// and are repeated.
     pub fn ask_for_confirmations(&mut self, now: Now, immediately: bool) {
         if immediately {
@@ -65,7 +65,7 @@ impl Node {
         let ack = Ack { applied, adopted, ..ack };
         if ack.boot == self.streams.own().boot {
             self.on_announcement_acked(from.origin.peer);
-            self.spread.window.ack(from.origin.peer, &ack, now.at);
+            self.spread.on_ack(from.origin.peer, &ack, now.at);
             if !adopted {
                 self.handover.accept(self.streams.own(), applied);
             }

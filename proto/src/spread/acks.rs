@@ -1,16 +1,20 @@
 //! Delayed acknowledgements to the origins of received streams.
 //!
-//! An acknowledgement is sent after [`ACK_BYTES`] of a stream or after a delay, so flow control
-//! does not need one per packet. Receivers in a large mesh acknowledge less often.
+//! An acknowledgement is sent after [`ACK_BYTES`] of a stream, after a delay, or when the stream
+//! pauses, so flow control does not need one per packet. Receivers in a large mesh acknowledge only
+//! after the delay, which grows with the mesh.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::id::Origin;
-use crate::limits::{ACK_BYTES, ACK_DELAY};
+use crate::limits::{ACK_BYTES, ACK_DELAY, BEACON_DELAYS, DIRECT_RECEIVERS_MAX};
 use crate::time::Instant;
 
+/// The pause in a stream after which it is acknowledged. Within a data centre, that arrives before
+/// the origin's first beacon, and so takes one packet instead of two.
+const PAUSE: Duration = BEACON_DELAYS[0].saturating_sub(Duration::from_millis(3));
 /// Acknowledgement delay per member, so that an origin with 1,000 receivers gets at most 1,000
 /// acknowledgements per second.
 const DELAY_PER_MEMBER: Duration = Duration::from_millis(1);
@@ -24,6 +28,14 @@ const REQUESTS_MAX: usize = 64;
 struct PendingAck {
     bytes: usize,
     deadline: Instant,
+    /// The time beyond which further batches cannot postpone the deadline.
+    latest: Instant,
+}
+
+impl PendingAck {
+    const fn at(deadline: Instant) -> Self {
+        Self { bytes: 0, deadline, latest: deadline }
+    }
 }
 
 /// The pending acknowledgements for each origin.
@@ -42,13 +54,17 @@ pub struct Acks {
 impl Acks {
     /// Records that a batch of `bytes` arrived from a live origin.
     pub fn received(&mut self, origin: Origin, bytes: usize, members: usize, now: Instant) {
+        let is_small = members <= DIRECT_RECEIVERS_MAX;
         let members = u32::try_from(members).unwrap_or(u32::MAX);
         let delay = ACK_DELAY.max(DELAY_PER_MEMBER * members);
         let pending = self.pending.get(&origin).copied();
-        let mut pending = pending.unwrap_or(PendingAck { bytes: 0, deadline: now + delay });
+        let mut pending = pending.unwrap_or_else(|| PendingAck::at(now + delay));
         pending.bytes += bytes;
-        if pending.bytes >= ACK_BYTES && members <= 64 {
-            pending.deadline = now;
+        if is_small {
+            if pending.bytes >= ACK_BYTES {
+                pending.latest = now;
+            }
+            pending.deadline = pending.latest.min(now + PAUSE);
         }
         self.put(origin, pending);
     }
@@ -58,16 +74,17 @@ impl Acks {
     pub fn urgent(&mut self, origin: Origin, members: usize, now: Instant) {
         let members = u32::try_from(members).unwrap_or(u32::MAX);
         let due = now.max(self.urgent_at + URGENT_SPACING * members);
-        let pending = self.take(origin).unwrap_or(PendingAck { bytes: 0, deadline: due });
+        let pending = self.take(origin).unwrap_or_else(|| PendingAck::at(due));
         if pending.deadline >= due {
             self.urgent_at = due;
         }
-        self.put(origin, PendingAck { deadline: pending.deadline.min(due), ..pending });
+        let at = PendingAck::at(pending.deadline.min(due));
+        self.put(origin, PendingAck { bytes: pending.bytes, ..at });
     }
 
     /// Records that the origin requested an acknowledgement.
     pub fn wanted(&mut self, origin: Origin, now: Instant) {
-        self.put(origin, PendingAck { bytes: 0, deadline: now });
+        self.put(origin, PendingAck::at(now));
     }
 
     /// Schedules an immediate acknowledgement to `by`, for a stream of a former or future member.

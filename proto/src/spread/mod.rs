@@ -8,6 +8,7 @@
 //! for receivers with a small path MTU. Delivery is best-effort: `repair` recovers lost batches.
 
 mod acks;
+mod beacons;
 mod mtu;
 mod multiset;
 mod send_window;
@@ -20,19 +21,21 @@ use std::time::Duration;
 
 use crate::id::{Origin, PeerId, Seq};
 use crate::limits::{
-    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, BEACON_DELAYS, DIRECT_RECEIVERS_MAX, MTU_PROBE_SPACING,
+    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, DIRECT_RECEIVERS_MAX, MTU_PROBE_SPACING,
     MTU_PROBED_MEMBERS_MAX, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE, RELAY_QUEUE_MAX,
 };
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::batch::{Batch, BatchBuilder};
+use crate::wire::note::Priority;
 use crate::wire::packet::{HEADER_BYTES, PRELUDE_BYTES};
 use crate::wire::record::{Record, RecordKind};
 use crate::wire::section::{
-    BATCH_HEADER_BYTES_MAX, BatchHead, Interval, SECTION_HEADER_BYTES, WholeBatch,
+    Ack, BATCH_HEADER_BYTES_MAX, BatchHead, Interval, SECTION_HEADER_BYTES, WholeBatch,
 };
 
 pub use self::acks::Acks;
+use self::beacons::Beacons;
 pub use self::mtu::{MtuProbe, PathFault};
 use self::mtu::{PathIndex, PathMtu};
 pub use self::send_window::SendWindow;
@@ -175,10 +178,7 @@ pub struct Spread {
     relays: VecDeque<Job>,
     relays_dropped: u64,
     packet_bytes_max: usize,
-    /// When the last local batch was sent, and how many beacons have followed it.
-    beacon: Option<(Instant, usize)>,
-    /// When the last beacon was sent.
-    last_beacon_at: Instant,
+    beacons: Beacons,
     compression_ratio: usize,
 }
 
@@ -200,8 +200,7 @@ impl Spread {
             relays_dropped: 0,
             // Packet sizes are multiples of eight.
             packet_bytes_max: packet_bytes_max & !7,
-            beacon: None,
-            last_beacon_at: Instant::ZERO,
+            beacons: Beacons::default(),
             compression_ratio: 1,
         }
     }
@@ -372,7 +371,10 @@ impl Spread {
     /// Queues a local batch for all receivers.
     pub fn carry(&mut self, origin: Origin, batch: &Batch, now: Instant, rng: &mut Rng) {
         self.window.issue(batch.last(), batch.wire.len(), now);
-        self.beacon = Some((now, 0));
+        self.beacons.on_batch(now);
+        if !self.window.has_room_for(Priority::Normal) {
+            self.beacons.request_soon(now);
+        }
         let packet_bytes = self.packet_bytes();
         let job = |to, interval, packet_bytes| Job {
             origin,
@@ -454,12 +456,9 @@ impl Spread {
     /// Returns up to [`DIRECT_RECEIVERS_MAX`] receivers that are due a beacon (a repeat of this
     /// peer's head).
     pub fn due_beacon(&mut self, now: Instant, rng: &mut Rng) -> Vec<SocketAddr> {
-        let Some((sent_at, count)) = self.beacon else { return Vec::new() };
-        if now < sent_at + BEACON_DELAYS[count] {
+        if !self.beacons.take_due(now) {
             return Vec::new();
         }
-        self.beacon = (count + 1 < BEACON_DELAYS.len()).then_some((sent_at, count + 1));
-        self.last_beacon_at = now;
         let mut behind: Vec<_> = self.window.behind().filter_map(|p| self.addr_of(p)).collect();
         while behind.len() > DIRECT_RECEIVERS_MAX {
             behind.swap_remove(rng.below(behind.len()));
@@ -469,24 +468,25 @@ impl Spread {
 
     /// Restarts the beacon schedule, for example after joining or before leaving.
     pub const fn restart_beacon(&mut self, now: Instant) {
-        self.beacon = Some((now, 0));
+        self.beacons.restart_requests(now);
     }
 
     /// Schedules an immediate beacon, and later repeats, to receivers that have not acknowledged
     /// the head.
     pub fn beacon_now(&mut self, now: Instant) {
-        let first = now.max(self.last_beacon_at + BEACON_DELAYS[0]);
-        // Keep a beacon that is already due by then.
-        let is_near = |(since, count): (Instant, usize)| since + BEACON_DELAYS[count] <= first;
-        if !self.beacon.is_some_and(is_near) {
-            self.beacon = Some((first - BEACON_DELAYS[0], 0));
-        }
+        self.beacons.request_now(now);
     }
 
     /// Restarts the beacon schedule if it has finished.
     pub const fn keep_beacon(&mut self, now: Instant) {
-        if self.beacon.is_none() {
-            self.beacon = Some((now, 0));
+        self.beacons.keep_requesting(now);
+    }
+
+    /// Processes a receiver's acknowledgement of the local stream.
+    pub(crate) fn on_ack(&mut self, peer: PeerId, ack: &Ack, now: Instant) {
+        self.window.ack(peer, ack, now);
+        if self.window.is_confirmed_by_all() {
+            self.beacons.cancel();
         }
     }
 
@@ -573,7 +573,7 @@ impl Spread {
     /// Returns the next deadline, excluding that of [`Acks`].
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let beacon = self.beacon.map(|(sent_at, count)| sent_at + BEACON_DELAYS[count]);
+        let beacon = self.beacons.poll_timeout();
         [beacon, self.paths.next_probe(), self.window.next_check()].into_iter().flatten().min()
     }
 

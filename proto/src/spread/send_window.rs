@@ -321,6 +321,11 @@ impl SendWindow {
         self.receivers.iter().filter(|(_, r)| r.confirmed < self.head).map(|(&peer, _)| peer)
     }
 
+    /// Returns `true` if no receiver is [behind](Self::behind), usually without a scan.
+    pub(super) fn is_confirmed_by_all(&self) -> bool {
+        self.totals.waiting.is_empty() && self.behind().next().is_none()
+    }
+
     /// Returns `true` if any receiver has acknowledged the head, or nothing was issued.
     #[must_use]
     pub const fn head_confirmed(&self) -> bool {

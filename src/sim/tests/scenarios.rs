@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use weft_proto::id::Origin;
-use weft_proto::limits::BEACON_DELAYS;
 use weft_proto::stream::JOIN_PULL_RECORDS_MAX;
 
 use crate::cache::Written;
@@ -401,6 +401,24 @@ fn leave_is_unconfirmed_if_no_peer_has_the_last_record() {
     assert_eq!(confirmed, Some(false));
 }
 
+/// These are the calls of the Python package's `invalidate`.
+#[test]
+fn wait_after_an_urgent_record_sends_no_requests() {
+    const CALLS: u32 = 300;
+    let (mut sim, [a, ..]) = mesh(13, ["a", "b", "c", "d", "e", "f", "g", "h"]);
+    let users = sim.cache::<u32>(a, "users");
+    sim.run_for(10 * SECOND);
+    let before = sim.totals().packets;
+    for _ in 0..CALLS {
+        let next = sim.now() + SECOND / 100;
+        assert!(users.invalidate("ann").acked(0).into_future().now_or_never().is_none());
+        assert!(!sim.block_on(sim.acked(a, 1)).unwrap().by.is_empty());
+        sim.run_to(next);
+    }
+    let packets = (sim.totals().packets - before) as f64 / f64::from(CALLS);
+    assert!((14.0..=17.5).contains(&packets), "{packets} packets per call");
+}
+
 #[test]
 fn acks_do_not_wait_for_periodic_confirmation() {
     let (mut sim, [a, b, _]) = mesh(13, ["a", "b", "c"]);
@@ -412,7 +430,7 @@ fn acks_do_not_wait_for_periodic_confirmation() {
         let acks = sim.block_on(users.invalidate("ann").acked(2)).unwrap();
         assert_eq!(acks.by.len(), 2);
         // They must not wait for the publisher's first beacon either.
-        assert!(sim.now() - start < BEACON_DELAYS[0], "{:?}", sim.now() - start);
+        assert!(sim.now() - start < Duration::from_millis(5), "{:?}", sim.now() - start);
     }
     sim.start("d");
     sim.run_until("d joins", 5 * SECOND, Sim::agree);

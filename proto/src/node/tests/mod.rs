@@ -2,6 +2,7 @@
 
 mod addresses;
 mod byzantine;
+mod costs;
 mod counters;
 mod cut_links;
 mod duplicate_names;

@@ -85,6 +85,8 @@ pub(super) struct Net {
     /// If set, captures every packet sent.
     pub(super) capture: Option<Vec<(usize, SocketAddr, Vec<u8>)>>,
     pub(super) packets: u64,
+    /// The number of times that a node's deadline has woken it.
+    pub(super) timeouts: u64,
     pub(super) sent_by: Vec<u64>,
     pub(super) bytes_by: Vec<u64>,
     /// When each record was issued, on the test's reference clock.
@@ -137,6 +139,7 @@ impl Net {
             keys: Keyring::default(),
             capture: None,
             packets: 0,
+            timeouts: 0,
             sent_by: Vec::new(),
             bytes_by: Vec::new(),
             issued: BTreeMap::new(),
@@ -428,6 +431,7 @@ impl Net {
                 let peer = self.peers[index].as_mut().unwrap();
                 peer.deadline = None;
                 if !peer.paused {
+                    self.timeouts += 1;
                     peer.node.handle_timeout(now);
                     self.drive(index);
                 }
