@@ -16,6 +16,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import cachebox
@@ -43,6 +44,8 @@ ROUND_S = 0.05
 INVALIDATIONS_PER_ROUND = 20
 # A write that follows another at once waits longer for its acknowledgement, so both are measured.
 PAUSES_MS = (10, 0)
+CALLS_PER_S = 100
+PACKETS_MAX = 17.5
 IDLE_S = 30
 QUICK_DIVISOR = 10
 
@@ -223,6 +226,24 @@ def invalidations(client: redis.Redis, rounds: int) -> None:
     report([*headings, "p50, µs", "Range over rounds", "p99, µs"], rows)
 
 
+def udp_packets_sent() -> int:
+    """Counts those of the whole machine, which must therefore be idle."""
+    lines = Path("/proc/net/snmp").read_text().splitlines()
+    names, counts = (line.split() for line in lines if line.startswith("Udp:"))
+    return int(counts[names.index("OutDatagrams")])
+
+
+def packets(calls: int) -> bool:
+    cache, before, start = weft.Cache("idle"), udp_packets_sent(), time.monotonic()
+    for number, key in enumerate(NAMES[:calls]):
+        time.sleep(max(0, start + number / CALLS_PER_S - time.monotonic()))
+        cache.invalidate(key)
+    each = (udp_packets_sent() - before) / calls
+    label = f"Packets per Python `invalidate`, {PROCESSES} processes, {CALLS_PER_S} calls/s"
+    print(f"{label}: {each:.1f} (at most {PACKETS_MAX})", end="\n\n", flush=True)
+    return each <= PACKETS_MAX
+
+
 def idle(seconds: float) -> bool:
     """Half of the workers have already imported modules that Weft and most services share."""
     with contextlib.ExitStack() as stack:
@@ -274,6 +295,7 @@ def speed(stack: contextlib.ExitStack, divisor: int) -> bool:
             raise BenchmarkError(f"cannot join the mesh: {weft.status().problem}")
         is_met = hits(client, ROUNDS // divisor)
         invalidations(client, ROUNDS // divisor)
+        is_met &= packets(KEYS // divisor)
     is_met &= idle(IDLE_S / divisor)
     packages = ("cachebox", "cachetools", "Django", "redis")
     versions = ", ".join(f"{name} {importlib.metadata.version(name)}" for name in packages)

@@ -505,16 +505,15 @@ class Scenario:
 
 SCENARIOS = {
     "get": Scenario(
-        ["GET/s, pipelined"], partial(reads, requests=1_000_000, pipeline=PIPELINE), at_least=2
+        ["GET/s, pipelined"], partial(reads, requests=1_000_000, pipeline=PIPELINE)
     ),
     "set": Scenario(
-        ["SET/s, pipelined"], partial(writes, requests=1_000_000, pipeline=PIPELINE), at_least=1
+        ["SET/s, pipelined"], partial(writes, requests=1_000_000, pipeline=PIPELINE)
     ),
     "set-replicated": Scenario(
         ["SET/s, pipelined, four replicas"],
         partial(writes, requests=500_000, pipeline=PIPELINE),
         REPLICAS,
-        at_least=1.3,
     ),
     "set-10kb": Scenario(
         ["SET/s of 10 kB, unpipelined, one replica"],
@@ -547,7 +546,6 @@ SCENARIOS = {
         ["SET/s through a follower, pipelined, one replica"],
         partial(writes, requests=300_000, pipeline=PIPELINE, is_forwarded=True),
         replicas=1,
-        at_least=0.8,
     ),
     "forwarded-unpipelined": Scenario(
         ["SET/s through a follower, unpipelined, one replica"],

@@ -44,6 +44,13 @@ class GeneratorTest(unittest.TestCase):
                 ["a / b", 2.5, "2.00 to 4.00", "at least 3", False]
             ]
 
+    def test_counts_and_comparisons_without_a_target_are_rows(self) -> None:
+        output = "test a::b ... Packets: 2.5 (at most 2)\n  ----      1.500             a / b\n"
+        assert tables.targets_in(output) == [
+            ["Packets", 2.5, None, "at most 2", False],
+            ["a / b", 1.5, None, None, None],
+        ]
+
     def test_failed_benchmarks_keep_their_blocks_and_the_rest_run(self) -> None:
         fakes = {
             "reads": Benchmark("exit 1"),

@@ -3,18 +3,19 @@
 #
 # Builds weft-bench in release mode and runs its cache benchmark against moka, quick_cache,
 # scc::HashCache, TinyUFO and foyer, with non-evicting maps as upper bounds. All use the same keys,
-# values and hasher (TinyUFO has its own). Results are medians of interleaved rounds. Other load on
-# the machine distorts them, so the report includes the CPU usage of other processes.
+# values and hasher (TinyUFO has its own). Ratios compare the CPU time of short slices in
+# shuffled rounds, and have confidence intervals. Weft runs twice, and the run is rejected if the
+# two differ by more than 5 %. The report includes the CPU usage of other processes.
 #
-#   scripts/bench-cache.sh                              all except hit ratios (several minutes)
+#   scripts/bench-cache.sh                              all except hit ratios (a quarter of an hour)
 #   scripts/bench-cache.sh --traces DIR                 also hit ratios on the traces in DIR
 #   scripts/bench-cache.sh --quick                      a rough run in about a minute
-#   scripts/bench-cache.sh --only hot_borrow,storm --rounds 9
+#   scripts/bench-cache.sh --only hot_borrow,storm --rounds 201
 #   scripts/bench-cache.sh --output json --plot DIR
 #
 # Flags are passed to weft-bench; see --help. Results go to stdout, everything else to stderr.
 # WEFT_BENCH_BINARY selects a prebuilt weft-bench instead of building one.
-# Exit codes: 0 success, 2 invalid arguments, 4 the benchmark failed to run.
+# Exit codes: 0 success, 2 invalid arguments, 4 the benchmark failed to run or was rejected.
 set -euo pipefail
 
 if [[ "$(uname -s)" != Linux ]]; then

@@ -17,7 +17,7 @@
 #   benchmarks      the tests of the benchmarks (root)
 #   platforms       macOS, smaller feature sets, packages and the Vagrantfile
 #   interleavings   the cache under a test scheduler
-#   simulator       weft-sim's seeds, injected bugs and instruction limit
+#   simulator       weft-sim's seeds, injected bugs and instruction limits
 #
 #   --no-root   omits the tests that need root, and says so
 #   --list      prints the names of the suites

@@ -41,12 +41,25 @@ CACHE_PLOTS = (
     "storm",
     "bytes_per_entry",
 )
+SERVICE_SCENARIOS = (
+    "idle_ttl",
+    "ttl_hit_1k",
+    "ttl_hit_10k",
+    "ttl_hit_10k_default",
+    "load_miss",
+    "mixed_80_20_struct",
+)
 RELEASE_AGENT = """
 [[ -n ${WEFT_BINARY:-} ]] || cargo build --release -p weft-agent --bin weft
 export WEFT=${WEFT_BINARY:-${CARGO_TARGET_DIR:-target}/release/weft}"""
 
-# In running order: the sources of the Targets table first, and the longest runs last.
+# In running order, with the longest runs last.
 BENCHMARKS = {
+    "service": Benchmark(f"scripts/bench-cache.sh --only {','.join(SERVICE_SCENARIOS)} {JSON}"),
+    "miss-cost": Benchmark(
+        "scripts/miss-cost.sh", ("cargo", "valgrind"), "scripts/test-simulator.sh scripted"
+    ),
+    "packets": Benchmark("cargo test -p weft-proto --lib -- --nocapture costs_of", ("cargo",)),
     "cache": Benchmark(
         f"scripts/bench-cache.sh --only {','.join(CACHE_PLOTS)},hot_clone,ttl_cost,own_costs"
         f" {JSON}",

@@ -8,40 +8,36 @@ from typing import Any
 
 from .markdown import Cell, cell, table
 
-VERDICT = ["Range over rounds", "Target", "Met"]
-# Rows of the Targets table by benchmark: a prefix of the label, a workload and a baseline.
-TARGETS = {
-    "cache": [
-        ("mixed_95_5, 1 thread: weft / quick", "Cache, 5 % overwrites, one thread", "quick_cache"),
-        ("mixed_95_5: weft / quick", "Cache, 5 % overwrites, two threads", "quick_cache"),
+VERDICT = ["Range", "Target", "Met"]
+# Rows of the Targets table by benchmark: a prefix of the label, and a description if that is unfit.
+TARGETS: dict[str, list[tuple[str, str | None]]] = {
+    "service": [
+        ("idle_ttl", "Idle cache of a million entries with a TTL, % of a core"),
+        ("ttl_hit_1k,", "Hit with a TTL, 1,000 keys, relative to quick_cache"),
+        ("ttl_hit_10k,", "The same with 10,000 keys"),
+        ("ttl_hit_10k_default,", "The same at the default capacity"),
         (
-            "mixed_80_20, 1 thread: weft / quick",
-            "Cache, 20 % overwrites, one thread",
-            "quick_cache",
+            "mixed_80_20_struct, 1 thread: weft+drop_inline",
+            "20 % overwrites of structs with `drop_inline`, relative to quick_cache",
         ),
-        ("mixed_80_20: weft / quick", "Cache, 20 % overwrites, two threads", "quick_cache"),
-        ("storm: weft's reader / scc", "Reader during an invalidation storm", "scc::HashCache"),
-        ("hot_borrow: weft / HashMap", "Hot key, two threads", "A read-only `HashMap`"),
     ],
-    "invalidation": [("records/s", "Invalidations at full speed, encrypted", "NATS")],
-    "hosts": [("p50", "p50 of an invalidation behind 250 µs links", "The best broker")],
-    "replicated": [
-        ("writes in batches", "Replicated writes in batches", "Redis with four replicas"),
-        ("writes awaited singly", "Replicated writes awaited singly", "Redis with four replicas"),
+    "miss-cost": [("Instructions", None)],
+    "packets": [
+        ("Packets per record and receiver, 1 of", None),
+        ("Packets per record and receiver, 5 of", None),
+        ("Wake-ups", None),
     ],
-    "redis": [
-        ("SET/s, pipelined", "Pipelined SET on one agent", "Redis"),
-        (
-            "SET/s through a follower, pipelined",
-            "Pipelined SET through a follower",
-            "Redis with one replica",
-        ),
-        ("GET/s, pipelined", "Pipelined GET", "Redis"),
+    "python": [("Packets", None)],
+    "invalidation": [
+        ("records/s", "Invalidations at full speed, encrypted, relative to NATS"),
+        ("bytes", "Bytes per record and receiver in that run"),
     ],
+    "hosts": [("p50", "p50 of an invalidation behind 250 µs links, relative to the best broker")],
 }
 PRINTED_TARGET = re.compile(
-    r"^  (pass|FAIL) +(\S+) ([<>]= \S+) +(.+?)(?: \(rounds: (\S+) to (\S+)\))?$", re.MULTILINE
+    r"^  (pass|FAIL|----) +(\S+) ([<>]= \S+)? +(.+?)(?: \(rounds: (\S+) to (\S+)\))?$", re.MULTILINE
 )
+PRINTED_COUNT = re.compile(r"^(?:test .+ \.\.\. )?(.+): ([\d.]+) \(at most (\S+)\)$", re.MULTILINE)
 
 
 def json_lines(output: str) -> list[Any]:
@@ -76,8 +72,9 @@ def verdict(ratios: Iterable[float], target: str | None, is_met: bool | None) ->
 
 
 def json_target(target: Any) -> list[Cell]:
-    bound = f"{'>=' if target['at_least'] else '<='} {target['needed']:g}"
-    spread = target.get("range", {}).values()
+    sign = ">=" if target["at_least"] else "<="
+    bound = None if target["needed"] is None else f"{sign} {target['needed']:g}"
+    spread = target.get("range", target.get("interval", {})).values()
     return [target["what"], target["measured"], *verdict(spread, bound, target["holds"])]
 
 
@@ -93,8 +90,13 @@ def targets_in(output: str) -> list[list[Cell]]:
         return [compared_target(row) for row in json.loads(output)["rows"]]
     if output.startswith("{"):
         return [json_target(it) for line in json_lines(output) for it in line.get("ratios", [])]
-    return [
-        [what, float(value), *verdict(map(float, filter(None, ends)), bound, word == "pass")]
+    counts: list[list[Cell]] = [
+        [what, float(value), *verdict([], f"<= {most}", float(value) <= float(most))]
+        for what, value, most in PRINTED_COUNT.findall(output)
+    ]
+    is_met = {"pass": True, "FAIL": False}.get
+    return counts + [
+        [what, float(value), *verdict(map(float, filter(None, ends)), bound or None, is_met(word))]
         for word, value, bound, what, *ends in PRINTED_TARGET.findall(output)
     ]
 
@@ -108,12 +110,12 @@ def with_targets(output: str, *tables: str) -> str:
 def targets(outputs: Mapping[str, str]) -> str:
     rows = []
     for name, wanted in TARGETS.items():
-        for start, workload, baseline in wanted:
+        for start, description in wanted:
             found = [row for row in targets_in(outputs[name]) if str(row[0]).startswith(start)]
             if not found:
                 raise ValueError(f"{name} has no target {start!r}")
-            rows.append([workload, baseline, *found[0][1:]])
-    return table(["Workload", "Compared with", "Ratio", *VERDICT], rows)
+            rows.append([description or found[0][0], *found[0][1:]])
+    return table(["Measurement", "Result", *VERDICT], rows)
 
 
 def summary(output: str) -> str:
@@ -165,6 +167,24 @@ def brokers(columns: Mapping[str, str], output: str) -> str:
     return f"{figures}\n\n{table(['Broker', 'Check', 'Result', *VERDICT], checks)}"
 
 
+def service(output: str) -> str:
+    report = json.loads(output)
+    workloads = {
+        "ttl_hit_1k": "Hit, 1,000 keys",
+        "ttl_hit_10k": "Hit, 10,000 keys",
+        "ttl_hit_10k_default": "Hit, 10,000 keys, capacity for a million",
+        "load_miss": "Get or load, 90 % misses",
+        "mixed_80_20_struct": "20 % overwrites of structs",
+    }
+    caches = {"weft": "Weft", "weft+drop_inline": "With `drop_inline`"}
+    caches |= {name: name for name in ("quick_cache", "moka")}
+    rows = [
+        [label, *(at(report[key][it], "cpu_ns.1") if it in report[key] else None for it in caches)]
+        for key, label in workloads.items()
+    ]
+    return with_targets(output, table(["CPU ns per call, one thread", *caches.values()], rows))
+
+
 def cache(output: str) -> str:
     report = json.loads(output)
     columns = {
@@ -178,7 +198,8 @@ def cache(output: str) -> str:
     }
     rows = []
     # The driver is the benchmark's loop without a cache.
-    for name in sorted(report["hot_borrow"].keys() - {"driver"}, key=lambda it: (it != "weft", it)):
+    names = report["hot_borrow"].keys() - {"driver", "weft-copy"}
+    for name in sorted(names, key=lambda it: (it != "weft", it)):
         figures = [
             float(at(report[scenario][name], path)) if name in report[scenario] else None
             for scenario, path in columns.values()
@@ -270,6 +291,8 @@ RENDERERS: dict[str, Callable[[str], str]] = {
     **dict.fromkeys(["invalidation", "hosts", "options", "regions"], cluster),
     **dict.fromkeys(["replicated", "reads", "failover", "dashboard"], summary),
     **dict.fromkeys(["python", "python-recycle", "memory-shapes"], printed_markdown),
+    **dict.fromkeys(["miss-cost", "packets"], with_targets),
+    "service": service,
     "cache": cache,
     "hit-ratio": hit_ratio,
     "phases": phases,

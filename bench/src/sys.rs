@@ -49,6 +49,13 @@ pub(crate) fn cpu_nanos(pid: u32) -> Option<u64> {
     read_clock(clock)
 }
 
+/// Returns the CPU time of this process in nanoseconds. Other threads that are running count only
+/// up to their last clock tick or call of [`thread_cpu_nanos`].
+#[must_use]
+pub(crate) fn process_cpu_nanos() -> u64 {
+    read_clock(libc::CLOCK_PROCESS_CPUTIME_ID).expect("invariant: Linux has process CPU clocks")
+}
+
 /// Returns the CPU time of the calling thread in nanoseconds.
 #[must_use]
 pub(crate) fn thread_cpu_nanos() -> u64 {

@@ -10,19 +10,22 @@ use serde::Serialize;
 pub(crate) struct Target {
     /// Description of the measured quantity.
     pub(crate) what: String,
-    /// The threshold.
-    pub(crate) needed: f64,
+    /// The threshold, or `None` for a comparison that is only reported.
+    pub(crate) needed: Option<f64>,
     /// Whether the threshold is a minimum instead of a maximum.
     pub(crate) at_least: bool,
     pub(crate) measured: f64,
     /// Whether the target is met.
-    pub(crate) holds: bool,
+    pub(crate) holds: Option<bool>,
     /// The spread of a ratio that was measured in rounds. It does not affect the verdict.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) range: Option<RatioRange>,
+    /// The 95 % confidence interval of a median. It does not affect the verdict either.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) interval: Option<RatioRange>,
 }
 
-/// The lowest and highest ratio between two systems within one round.
+/// The two ends of a range or an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct RatioRange {
     pub(crate) min: f64,
@@ -42,26 +45,28 @@ impl RatioRange {
 }
 
 impl Target {
-    pub(crate) fn at_least(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
+    /// Returns a comparison without a threshold.
+    pub(crate) fn reported(description: impl Into<String>, measured: f64) -> Self {
+        let what = description.into();
         Self {
-            what: description.into(),
-            needed: threshold,
+            what,
+            needed: None,
             at_least: true,
             measured,
-            holds: measured >= threshold,
+            holds: None,
             range: None,
+            interval: None,
         }
     }
 
+    pub(crate) fn at_least(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
+        let (needed, holds) = (Some(threshold), Some(measured >= threshold));
+        Self { needed, holds, ..Self::reported(description, measured) }
+    }
+
     pub(crate) fn at_most(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
-        Self {
-            what: description.into(),
-            needed: threshold,
-            at_least: false,
-            measured,
-            holds: measured <= threshold,
-            range: None,
-        }
+        let (needed, holds) = (Some(threshold), Some(measured <= threshold));
+        Self { needed, holds, at_least: false, ..Self::reported(description, measured) }
     }
 
     #[must_use]
@@ -71,13 +76,16 @@ impl Target {
 
     /// Formats the target as a table row.
     fn line(&self) -> String {
-        let Self { what: description, needed: threshold, measured, .. } = self;
-        let (verdict, bound) =
-            (if self.holds { "pass" } else { "FAIL" }, if self.at_least { ">=" } else { "<=" });
-        let range = self.range.map_or_else(String::new, |RatioRange { min, max }| {
-            format!(" (rounds: {min:.3} to {max:.3})")
-        });
-        format!("  {verdict}  {measured:>9.3} {bound} {threshold:<8} {description}{range}\n")
+        let Self { what: description, measured, .. } = self;
+        let verdict = self.holds.map_or("----", |holds| if holds { "pass" } else { "FAIL" });
+        let sign = if self.at_least { ">=" } else { "<=" };
+        let bound = self.needed.map(|threshold| format!("{sign} {threshold}")).unwrap_or_default();
+        let spread = |name, ends: Option<RatioRange>| {
+            ends.map(|RatioRange { min, max }| format!(" ({name}: {min:.3} to {max:.3})"))
+        };
+        let spread = spread("rounds", self.range).or_else(|| spread("interval", self.interval));
+        let spread = spread.unwrap_or_default();
+        format!("  {verdict}  {measured:>9.3} {bound:<11} {description}{spread}\n")
     }
 }
 

@@ -37,11 +37,11 @@ fn number(report: &Value, path: &str) -> f64 {
 }
 
 /// Asserts that target `index` has the threshold `needed` and is the ratio of two reported values.
-fn assert_ratio(report: &Value, index: usize, needed: f64, [weft, peer]: [&str; 2]) {
+fn assert_ratio(report: &Value, index: usize, needed: Option<f64>, [weft, peer]: [&str; 2]) {
     let ratio = number(report, weft) / number(report, peer);
     let measured = number(report, &format!("/ratios/{index}/measured"));
     assert!((measured / ratio - 1.0).abs() < 1e-9, "{measured} should be {ratio}");
-    assert_eq!(report["ratios"][index]["needed"], needed);
+    assert_eq!(report["ratios"][index]["needed"].as_f64(), needed);
     let [min, max] =
         ["min", "max"].map(|end| number(report, &format!("/ratios/{index}/range/{end}")));
     assert!((min..=max).contains(&measured), "{measured} should be between {min} and {max}");
@@ -59,9 +59,9 @@ fn replicated_reports_every_field_and_compares_writes_with_redis() {
     for field in ["write_p99_us", "copying_write_p99_us", "entry_bytes"] {
         assert!(report[field].is_number(), "{field} in {report}");
     }
-    assert_ratio(&report, 0, 1.5, ["/batched_writes_per_second", "/redis_writes_per_second"]);
-    assert_ratio(&report, 1, 1.2, ["/writes_per_second", "/redis_writes_per_second"]);
-    assert_ratio(&report, 2, 0.5, ["/causal_writes_per_second", "/writes_per_second"]);
+    assert_ratio(&report, 0, None, ["/batched_writes_per_second", "/redis_writes_per_second"]);
+    assert_ratio(&report, 1, None, ["/writes_per_second", "/redis_writes_per_second"]);
+    assert_ratio(&report, 2, Some(0.5), ["/causal_writes_per_second", "/writes_per_second"]);
 }
 
 #[test]

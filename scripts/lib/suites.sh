@@ -159,5 +159,6 @@ tools[simulator]="valgrind"
 check_simulator() {
   step "simulator: build and scripted tests" scripts/test-simulator.sh scripted
   step "simulator: instructions per received record" scripts/receiver-cost.sh
+  step "simulator: instructions per miss" scripts/miss-cost.sh
   step "simulator: seeds and injected bugs" scripts/test-simulator.sh seeds
 }

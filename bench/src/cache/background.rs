@@ -25,20 +25,20 @@ impl BackgroundLoad {
     /// Starts an interval. Returns `None` if the counters cannot be read.
     #[must_use]
     pub(crate) fn start() -> Option<Self> {
-        Some(Self { start: Instant::now(), busy: busy_seconds()?, process: process_seconds()? })
+        Some(Self { start: Instant::now(), busy: busy_seconds()?, process: process_seconds() })
     }
 
     /// Returns the fraction of all cores that other processes have used during the interval.
     #[must_use]
     pub(crate) fn share(&self) -> Option<f64> {
         let cores = thread::available_parallelism().map_or(1, usize::from) as f64;
-        let (busy, process) = (busy_seconds()? - self.busy, process_seconds()? - self.process);
+        let (busy, process) = (busy_seconds()? - self.busy, process_seconds() - self.process);
         Some(((busy - process) / cores / self.start.elapsed().as_secs_f64()).clamp(0.0, 1.0))
     }
 }
 
-fn process_seconds() -> Option<f64> {
-    sys::cpu_nanos(std::process::id()).map(|nanos| nanos as f64 / 1e9)
+fn process_seconds() -> f64 {
+    sys::process_cpu_nanos() as f64 / 1e9
 }
 
 fn busy_seconds() -> Option<f64> {

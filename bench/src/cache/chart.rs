@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use super::contender::WEFT;
+use super::contender::{COPY, WEFT};
 use super::hit_ratio;
 use super::results::Results;
 use super::row::{Row, RowKind};
@@ -37,7 +37,7 @@ pub(crate) fn write(results: &Results, directory: &Path) -> anyhow::Result<()> {
             Bar { name: (*name).to_owned(), value, colour }
         };
         let title = format!("{}: Mops/s, {threads} threads", scenario.title());
-        save(scenario.name(), &title, rows.iter().map(bar).collect())?;
+        save(scenario.name(), &title, rows.iter().filter(|row| row.0 != COPY).map(bar).collect())?;
     }
     if !results.memory.is_empty() {
         let bar = |row: &super::memory::MemoryUsage| Bar {

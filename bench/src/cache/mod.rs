@@ -6,8 +6,9 @@
 //! [`contender::slice`] (benchmark loops), then [`speed`], [`memory`] and [`hit_ratio`]
 //! (measurements), and [`results`] and [`targets`] (reporting).
 //!
-//! Contenders are interleaved within each round, and results are medians over rounds. Resident
-//! entries are counted, not assumed. No measurement is repeated or discarded because of its result.
+//! Contenders are shuffled within each round, and compared round by round ([`paired`]). Resident
+//! entries are counted, not assumed. A run is rejected only if two copies of Weft disagree, never
+//! because of how Weft compares with others.
 
 mod allocator;
 mod background;
@@ -15,7 +16,9 @@ mod chart;
 mod contender;
 mod hash;
 mod hit_ratio;
+mod idle;
 mod memory;
+mod paired;
 mod policy;
 mod results;
 mod row;
@@ -44,11 +47,11 @@ use crate::{Output, machine};
 pub(crate) use self::allocator::CountingAllocator;
 
 /// Odd, so that the median is the result of an actual round.
-const ROUNDS_DEFAULT: u16 = 5;
-const ROUNDS_QUICK: u16 = 1;
-/// Much longer than a batch of operations (microseconds) or a scheduler time slice (milliseconds).
-const SLICE_MS_DEFAULT: u64 = 400;
-const SLICE_MS_QUICK: u64 = 50;
+const ROUNDS_DEFAULT: u16 = 81;
+const ROUNDS_QUICK: u16 = 5;
+/// Short, so that the slices of one round meet the same conditions.
+const SLICE_MS_DEFAULT: u64 = 10;
+const SLICE_MS_QUICK: u64 = 5;
 /// The size at which other caches usually publish their results.
 const KEYS_DEFAULT: u32 = 1_000_000;
 const KEYS_QUICK: u32 = 100_000;
@@ -57,7 +60,7 @@ const ACCESSES_QUICK: usize = 60_000;
 
 /// Options of the cache benchmark.
 ///
-/// Fields of the JSON output (Weft's own row is `weft`):
+/// Fields of the JSON output (Weft's own row is `weft`, and its second run `weft-copy`):
 ///   SCENARIO          {contender: {"mops": {threads: millions of operations per second}, "p50_ns",
 ///                     "p99_ns", "p999_ns", "hit_ratio", "resident", "capacity", ...}}
 ///   bytes_per_entry   {contender: bytes}
@@ -67,18 +70,20 @@ const ACCESSES_QUICK: usize = 60_000;
 ///   hit_ratio         {"TRACE@SIZE%": {contender: hits per access, "optimum": best possible}}
 ///   hit_ratio_mean    mean hit ratio for each size
 ///   hit_ratio_detail  hit ratios with each contender's final entry count
-///   ratios            performance targets and their measured values
+///   ratios            comparisons, with 95 % confidence intervals, and performance targets
 ///   setting           benchmark parameters
+///
+/// The run fails, after printing its results, if the two copies of Weft differ by more than 5 %.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Options {
     /// Comma-separated scenarios to run [default: all; hit_ratio only with --traces].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME")]
     only: Vec<Scenario>,
-    /// Number of rounds; results are medians [default: 5].
+    /// Number of rounds; results are medians [default: 81].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: Option<u16>,
-    /// Duration of each timed run of one cache, in milliseconds [default: 400].
+    /// Duration of each timed run of one cache, and of its warm-up, in milliseconds [default: 10].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     slice_ms: Option<u64>,
     /// Number of distinct keys [default: 1000000].
@@ -103,7 +108,7 @@ pub(crate) struct Options {
     /// Write an SVG chart for each scenario to this directory.
     #[arg(long, value_name = "DIR")]
     plot: Option<PathBuf>,
-    /// Finish in about a minute: one short round, fewer keys and truncated traces.
+    /// Finish in about a minute, with too few rounds and keys to draw conclusions or reject the run.
     #[arg(long)]
     quick: bool,
 }
@@ -116,7 +121,10 @@ fn percent(text: &str) -> Result<f64, String> {
     Err("the size must be greater than 0 and at most 100 percent".to_owned())
 }
 
-/// Throughput scenarios with string keys.
+/// Throughput scenarios for caches with expiry and single-flight loads.
+const LOADING_SCENARIOS: [Scenario; 4] =
+    [Scenario::TtlHit1k, Scenario::TtlHit10k, Scenario::TtlHit10kDefault, Scenario::LoadMiss];
+/// Other throughput scenarios with string keys.
 const STRING_KEY_SCENARIOS: [Scenario; 7] = [
     Scenario::HotBorrow,
     Scenario::HotClone,
@@ -172,6 +180,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     if let Some(directory) = &options.plot {
         chart::write(&results, directory)?;
     }
+    if !options.quick {
+        targets::check_copies(&results)?;
+    }
     Ok(true)
 }
 
@@ -194,19 +205,28 @@ fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results
         speed: Vec::new(),
         memory: Vec::new(),
         costs: None,
+        idle_percent: None,
         hits: Vec::new(),
         targets: Vec::new(),
     };
-    // Measure memory first, before other scenarios allocate.
+    // This comes first, while no thread is still freeing the caches of another scenario.
+    if options.is_selected(Scenario::IdleTtl) {
+        let period = if options.quick { config.slice } else { idle::PERIOD };
+        let mut progress = Progress::new(1);
+        progress.step(Scenario::IdleTtl.name());
+        results.idle_percent = Some(idle::measure(options.keys(), period)?);
+    }
+    // Measure memory before the throughput scenarios allocate.
     if options.is_selected(Scenario::BytesPerEntry) {
         let progress = RefCell::new(Progress::new(10));
         let step = |label: &str| progress.borrow_mut().step(&format!("bytes_per_entry {label}"));
         results.memory = memory::measure(options.seed, options.keys(), &step)?;
     }
     if options.is_selected(Scenario::OwnCosts) {
-        let progress = RefCell::new(Progress::new(5 * config.rounds));
+        let rounds = config.rounds.min(weft_ops::ROUNDS_MAX);
+        let progress = RefCell::new(Progress::new(5 * rounds));
         let step = |label: &str| progress.borrow_mut().step(&format!("own_costs {label}"));
-        results.costs = Some(weft_ops::measure(&config, &step)?);
+        results.costs = Some(weft_ops::measure(rounds, &step)?);
     }
     measure_speed(options, &config, &mut results)?;
     if options.is_selected(Scenario::HitRatio) {
@@ -233,8 +253,7 @@ fn setting(options: &Options, config: &RunConfig) -> RunSettings {
     }
 }
 
-/// Runs the selected throughput scenarios. The step count is an upper bound, so the progress bar
-/// may end early.
+/// Runs the selected throughput scenarios.
 fn measure_speed(
     options: &Options,
     config: &RunConfig,
@@ -243,26 +262,35 @@ fn measure_speed(
     let selected = |scenarios: &[Scenario]| -> Vec<Scenario> {
         scenarios.iter().copied().filter(|&scenario| options.is_selected(scenario)).collect()
     };
-    let (text, numbers) = (selected(&STRING_KEY_SCENARIOS), selected(&INTEGER_KEY_SCENARIOS));
-    let contenders = contender::legend().len();
-    let scenario_count = text.len() + numbers.len();
+    let text = [selected(&LOADING_SCENARIOS), selected(&STRING_KEY_SCENARIOS)].concat();
+    let (structs, numbers) =
+        (selected(&[Scenario::Mixed80Struct]), selected(&INTEGER_KEY_SCENARIOS));
+    let scenario_count = text.len() + structs.len() + numbers.len();
     if scenario_count == 0 {
         return Ok(());
     }
-    let progress = RefCell::new(Progress::new(scenario_count * contenders * (config.rounds + 1)));
+    let progress = RefCell::new(Progress::new(scenario_count * config.rounds));
     let step = |label: &str| progress.borrow_mut().step(label);
-    let values = workload::blocks(options.keys());
-    let mut dataset = Dataset { keys: Vec::new(), values };
-    if !text.is_empty() {
-        dataset.keys = workload::text_keys(options.seed, options.keys());
+    let text_keys = || workload::text_keys(options.seed, options.keys());
+    for scenario in structs {
+        let dataset = Dataset { keys: text_keys(), values: workload::users(options.keys()) };
+        let rows = speed::measure(scenario, contender::for_structs(), &dataset, config, &step)?;
+        results.speed.push((scenario, rows));
     }
+    let dataset = Dataset { keys: text_keys(), values: workload::blocks(options.keys()) };
     for scenario in text {
-        results.speed.push((scenario, speed::measure(scenario, &dataset, config, &step)?));
+        let specs = match scenario {
+            Scenario::TtlCost => contender::weft_variants(),
+            _ if LOADING_SCENARIOS.contains(&scenario) => contender::loading(),
+            _ => contender::all(),
+        };
+        results.speed.push((scenario, speed::measure(scenario, specs, &dataset, config, &step)?));
     }
     let keys = workload::number_keys(options.seed, options.keys());
     let dataset = Dataset { keys, values: dataset.values };
     for scenario in numbers {
-        results.speed.push((scenario, speed::measure(scenario, &dataset, config, &step)?));
+        let rows = speed::measure(scenario, contender::all(), &dataset, config, &step)?;
+        results.speed.push((scenario, rows));
     }
     Ok(())
 }

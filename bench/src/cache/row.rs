@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::contender::Kind;
+use super::paired::Estimate;
 
 /// A contender's category in the JSON output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -36,12 +37,12 @@ pub(crate) struct Row {
     pub(crate) kind: RowKind,
     /// Millions of operations per second, by thread count.
     pub(crate) mops: BTreeMap<String, f64>,
-    /// The samples behind `mops`, one per round.
-    #[serde(skip)]
-    pub(crate) round_mops: BTreeMap<usize, Vec<f64>>,
-    /// CPU nanoseconds per operation, by thread count. Hardly affected by other load on the
-    /// machine, or by time that the contender spends blocked on its own locks.
+    /// CPU nanoseconds per operation, by thread count, including background threads. Hardly
+    /// affected by other load, or by time that the contender spends blocked on its own locks.
     pub(crate) cpu_ns: BTreeMap<String, f64>,
+    /// The samples behind `cpu_ns`, one per round.
+    #[serde(skip)]
+    pub(crate) round_cpu_ns: BTreeMap<usize, Vec<f64>>,
     /// Latency of single operations at the highest thread count, including timer overhead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) p50_ns: Option<u64>,
@@ -66,16 +67,10 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// Returns the throughput with `threads` threads.
+    /// Returns this contender's operations per CPU time, relative to those of `baseline`.
     #[must_use]
-    pub(crate) fn mops(&self, threads: usize) -> Option<f64> {
-        self.mops.get(&threads.to_string()).copied()
-    }
-
-    /// Returns each round's throughput with `threads` threads.
-    #[must_use]
-    pub(crate) fn rounds(&self, threads: usize) -> &[f64] {
-        self.round_mops.get(&threads).map(Vec::as_slice).unwrap_or_default()
+    pub(crate) fn relative_to(&self, baseline: &Self, threads: usize) -> Option<Estimate> {
+        Estimate::of_speed(self.round_cpu_ns.get(&threads)?, baseline.round_cpu_ns.get(&threads)?)
     }
 
     /// Returns whether the contender stayed within its capacity, allowing 0.5 % for a temporary

@@ -6,6 +6,22 @@ use clap::ValueEnum;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(crate) enum Scenario {
+    /// Get one of 1,000 random keys from a cache with a time to live.
+    #[value(name = "ttl_hit_1k")]
+    TtlHit1k,
+    /// Like ttl_hit_1k, with 10,000 keys.
+    #[value(name = "ttl_hit_10k")]
+    TtlHit10k,
+    /// Like ttl_hit_10k, with Weft's default capacity of a million entries.
+    #[value(name = "ttl_hit_10k_default")]
+    TtlHit10kDefault,
+    /// Get or load random keys with a time to live and 10 % capacity, so that most calls evict.
+    LoadMiss,
+    /// Like mixed_80_20, with an application's struct as the value.
+    #[value(name = "mixed_80_20_struct")]
+    Mixed80Struct,
+    /// Measure the CPU time of an unused cache whose entries have a time to live.
+    IdleTtl,
     /// Read one hot 24-byte string key without cloning the value.
     HotBorrow,
     /// Read one hot 24-byte string key and clone the value.
@@ -41,6 +57,12 @@ impl Scenario {
     #[must_use]
     pub(crate) fn name(self) -> &'static str {
         match self {
+            Self::TtlHit1k => "ttl_hit_1k",
+            Self::TtlHit10k => "ttl_hit_10k",
+            Self::TtlHit10kDefault => "ttl_hit_10k_default",
+            Self::LoadMiss => "load_miss",
+            Self::Mixed80Struct => "mixed_80_20_struct",
+            Self::IdleTtl => "idle_ttl",
             Self::HotBorrow => "hot_borrow",
             Self::HotClone => "hot_clone",
             Self::ZipfResident => "zipf_resident",
@@ -61,6 +83,12 @@ impl Scenario {
     #[must_use]
     pub(crate) fn title(self) -> &'static str {
         match self {
+            Self::TtlHit1k => "1,000 random string keys with a TTL, cloned reads",
+            Self::TtlHit10k => "10,000 random string keys with a TTL, cloned reads",
+            Self::TtlHit10kDefault => "10,000 random string keys with a TTL, default capacity",
+            Self::LoadMiss => "random string keys with a TTL, 10 % capacity, get or load",
+            Self::Mixed80Struct => "Zipf 0.99, structs, 10 % capacity, 20 % overwrites",
+            Self::IdleTtl => "an idle cache with a TTL, percent of a core",
             Self::HotBorrow => "one hot string key, borrowed reads",
             Self::HotClone => "one hot string key, cloned reads",
             Self::ZipfResident => "Zipf 0.99, string keys, all resident, borrowed reads",

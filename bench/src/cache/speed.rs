@@ -1,30 +1,37 @@
 //! Throughput and latency scenarios, with contenders interleaved in rounds.
 //!
-//! In each round, every contender runs one slice per thread count and a shorter slice that times
-//! individual operations. The order rotates by one each round. A contender keeps its entries and
-//! its position in the access sequence between rounds. Results are medians over rounds.
+//! In each round, every contender runs one short slice per thread count, in a new random order. A
+//! contender keeps its entries and its position in the access sequence between rounds. Speeds are
+//! medians over rounds. Weft runs twice, as a check of the method.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::bail;
+use hdrhistogram::Histogram;
 
-use super::contender::slice::{Operation, Plan, SliceResult};
-use super::contender::{self, Benchmark, Capacity, ContenderSpec, Kind};
+use super::contender::slice::{Operation, Plan, SliceResult, latency_histogram};
+use super::contender::{Benchmark, COPY, Capacity, ContenderSpec, Kind};
 use super::row::Row;
 use super::scenario::Scenario;
 use super::types::{Key, Value};
-use super::workload::Sequence;
+use super::workload::{Sequence, shuffled};
 use crate::stats::median;
 use crate::sys;
 
 /// Number of entries in the hot-key scenarios.
 const HOT_ENTRIES: usize = 1_000;
+/// Number of entries in the scenarios whose keys outgrow the CPU's nearest caches.
+const MANY_ENTRIES: usize = 10_000;
 /// Capacity relative to the key count when all keys must stay resident. The headroom allows for
 /// unevenly filled shards.
 const CAPACITY_PERCENT: usize = 125;
 /// Eviction scenarios have capacity for one tenth of the keys.
 const SMALL_CAPACITY_DIVISOR: usize = 10;
+/// Weft's capacity if none is set.
+const DEFAULT_CAPACITY: usize = 1_000_000;
+/// One round in this many also times individual operations.
+const LATENCY_ROUND_EVERY: usize = 4;
 /// Removals per second in the storm scenario.
 pub(crate) const STORM_REMOVES: u64 = 1_000_000;
 
@@ -50,8 +57,7 @@ struct Subject<K: Key, V: Value> {
     cache: Box<dyn Benchmark<K, V>>,
     mops: BTreeMap<usize, Vec<f64>>,
     cpu: BTreeMap<usize, Vec<f64>>,
-    /// p50, p99 and p99.9 of each round.
-    nanos: [Vec<f64>; 3],
+    latency_ns: Histogram<u64>,
     removes: Vec<f64>,
     baseline_mops: Vec<f64>,
     reads: u64,
@@ -72,32 +78,29 @@ struct Setup<'a, K: Key, V: Value> {
     preloaded: usize,
 }
 
-/// Runs one scenario and returns a row per contender.
+/// Runs one scenario and returns a row per contender. The first of `specs` must be Weft.
 pub(crate) fn measure<K: Key, V: Value>(
     scenario: Scenario,
+    mut specs: Vec<ContenderSpec<K, V>>,
     dataset: &Dataset<K, V>,
     config: &RunConfig,
     step: &dyn Fn(&str),
 ) -> anyhow::Result<Vec<(&'static str, Row)>> {
     let setup = setup(scenario, dataset, config.seed);
     let mut subjects = Vec::new();
-    let specs =
-        if scenario == Scenario::TtlCost { contender::weft_variants } else { contender::all };
-    for spec in specs() {
+    specs.insert(1, ContenderSpec { name: COPY, ..specs[0] });
+    for spec in specs {
         if is_eligible(scenario, spec.kind) {
-            step(&format!("{} fill {}", scenario.name(), spec.name));
             subjects.push(prepare(&spec, &setup)?);
         }
     }
     for round in 0..config.rounds {
-        for offset in 0..subjects.len() {
+        step(&format!("{} {}/{}", scenario.name(), round + 1, config.rounds));
+        for index in shuffled(config.seed.wrapping_add(round as u64), subjects.len()) {
             if sys::interrupted() {
                 bail!("interrupted");
             }
-            let index = (offset + round) % subjects.len();
-            let subject = &mut subjects[index];
-            step(&format!("{} {}/{} {}", scenario.name(), round + 1, config.rounds, subject.name));
-            run_round(subject, &setup, config);
+            run_round(&mut subjects[index as usize], &setup, config, round);
         }
     }
     Ok(subjects.into_iter().map(|subject| (subject.name, subject.row(&setup))).collect())
@@ -123,7 +126,12 @@ fn setup<K: Key, V: Value>(
     let hot = HOT_ENTRIES.min(keys);
     let with_headroom = |entries: usize| entries * CAPACITY_PERCENT / 100;
     let small_capacity = (keys / SMALL_CAPACITY_DIVISOR).max(1);
+    let many = MANY_ENTRIES.min(keys);
     let (operation, writes, preloaded, capacity) = match scenario {
+        Scenario::TtlHit1k => (Operation::Clone, 0.0, hot, with_headroom(hot)),
+        Scenario::TtlHit10k => (Operation::Clone, 0.0, many, with_headroom(many)),
+        Scenario::TtlHit10kDefault => (Operation::Clone, 0.0, many, DEFAULT_CAPACITY),
+        Scenario::LoadMiss => (Operation::Load, 0.0, 0, small_capacity),
         Scenario::HotClone | Scenario::HotCloneU64 => {
             (Operation::Clone, 0.0, hot, with_headroom(hot))
         }
@@ -131,7 +139,9 @@ fn setup<K: Key, V: Value>(
             (Operation::Borrow, 0.0, hot, with_headroom(hot))
         }
         Scenario::Mixed95 => (Operation::GetOrInsert, 0.05, 0, small_capacity),
-        Scenario::Mixed80 => (Operation::GetOrInsert, 0.2, 0, small_capacity),
+        Scenario::Mixed80 | Scenario::Mixed80Struct => {
+            (Operation::GetOrInsert, 0.2, 0, small_capacity)
+        }
         Scenario::Storm => (Operation::GetOrInsert, 0.0, keys, with_headroom(keys)),
         _ => (Operation::Borrow, 0.0, keys, with_headroom(keys)),
     };
@@ -141,6 +151,10 @@ fn setup<K: Key, V: Value>(
         | Scenario::HotClone
         | Scenario::HotCloneU64
         | Scenario::TtlCost => Sequence::hot(),
+        Scenario::TtlHit1k | Scenario::TtlHit10k | Scenario::TtlHit10kDefault => {
+            Sequence::uniform(seed, preloaded)
+        }
+        Scenario::LoadMiss => Sequence::uniform(seed, keys),
         _ => Sequence::zipf(seed, keys, writes),
     };
     Setup { dataset, sequence, scenario, operation, capacity, preloaded }
@@ -169,7 +183,7 @@ fn prepare<K: Key, V: Value>(
         cache,
         mops: BTreeMap::new(),
         cpu: BTreeMap::new(),
-        nanos: [const { Vec::new() }; 3],
+        latency_ns: latency_histogram(),
         removes: Vec::new(),
         baseline_mops: Vec::new(),
         reads: 0,
@@ -183,6 +197,7 @@ fn run_round<K: Key, V: Value>(
     subject: &mut Subject<K, V>,
     setup: &Setup<'_, K, V>,
     config: &RunConfig,
+    round: usize,
 ) {
     let plan = |start, threads, timed| Plan {
         keys: &setup.dataset.keys,
@@ -191,47 +206,34 @@ fn run_round<K: Key, V: Value>(
         start,
         operation: setup.operation,
         threads,
-        duration: if timed && setup.scenario != Scenario::Storm {
-            config.slice / 2
-        } else {
-            config.slice
-        },
+        duration: config.slice,
         timed,
     };
     if setup.scenario == Scenario::Storm {
         let slice = subject.cache.slice(&plan(subject.cursor, 1, false));
-        subject.advance_cursor(1, &slice);
+        subject.cursor += slice.steps;
         subject.baseline_mops.push(slice.mops);
         let storm = subject.cache.storm(&plan(subject.cursor, 1, true), STORM_REMOVES);
-        subject.advance_cursor(1, &storm.reader);
+        subject.cursor += storm.reader.steps;
         subject.removes.push(storm.removes_mops);
         subject.record_throughput(1, &storm.reader);
         subject.record_latency(&storm.reader);
-        // Restore the removed entries, so that every round starts from the same state.
-        let Dataset { keys, values } = setup.dataset;
-        for (key, value) in keys.iter().zip(values) {
-            if subject.cache.borrow(key).is_none() {
-                subject.cache.fill(key, value);
-            }
-        }
         return;
     }
     for &threads in &config.threads {
         let slice = subject.cache.slice(&plan(subject.cursor, threads, false));
-        subject.advance_cursor(threads, &slice);
+        subject.cursor += slice.steps;
         subject.record_throughput(threads, &slice);
     }
-    let max_threads = config.threads.iter().copied().max().unwrap_or(1);
-    let slice = subject.cache.slice(&plan(subject.cursor, max_threads, true));
-    subject.advance_cursor(max_threads, &slice);
-    subject.record_latency(&slice);
+    if round.is_multiple_of(LATENCY_ROUND_EVERY) {
+        let max_threads = config.threads.iter().copied().max().unwrap_or(1);
+        let slice = subject.cache.slice(&plan(subject.cursor, max_threads, true));
+        subject.cursor += slice.steps;
+        subject.record_latency(&slice);
+    }
 }
 
 impl<K: Key, V: Value> Subject<K, V> {
-    fn advance_cursor(&mut self, threads: usize, slice: &SliceResult) {
-        self.cursor += slice.operations as usize / threads;
-    }
-
     fn record_throughput(&mut self, threads: usize, slice: &SliceResult) {
         self.mops.entry(threads).or_default().push(slice.mops);
         self.cpu.entry(threads).or_default().push(slice.cpu_per_operation());
@@ -240,15 +242,12 @@ impl<K: Key, V: Value> Subject<K, V> {
     }
 
     fn record_latency(&mut self, slice: &SliceResult) {
-        for (quantile, samples) in [0.5, 0.99, 0.999].into_iter().zip(&mut self.nanos) {
-            samples.push(slice.latency_ns.value_at_quantile(quantile) as f64);
-        }
+        slice.latency_ns.iter().for_each(|&nanos| self.latency_ns.saturating_record(nanos));
     }
 
     fn row(self, setup: &Setup<'_, K, V>) -> Row {
-        let evicts =
-            matches!(setup.scenario, Scenario::Mixed95 | Scenario::Mixed80 | Scenario::Storm);
-        let nanos = |values: &[f64]| median(values.iter().copied()).map(|nanos| nanos as u64);
+        let evicts = setup.operation == Operation::GetOrInsert;
+        let nanos = |quantile| Some(self.latency_ns.value_at_quantile(quantile));
         let medians = |by_threads: &BTreeMap<usize, Vec<f64>>| {
             let entries = by_threads.iter();
             entries
@@ -260,11 +259,11 @@ impl<K: Key, V: Value> Subject<K, V> {
         Row {
             kind: self.kind.into(),
             mops: medians(&self.mops),
-            round_mops: self.mops,
             cpu_ns: medians(&self.cpu),
-            p50_ns: nanos(&self.nanos[0]),
-            p99_ns: nanos(&self.nanos[1]),
-            p999_ns: nanos(&self.nanos[2]),
+            round_cpu_ns: self.cpu,
+            p50_ns: nanos(0.5),
+            p99_ns: nanos(0.99),
+            p999_ns: nanos(0.999),
             hit_ratio: (evicts && self.reads > 0).then(|| self.hits as f64 / self.reads as f64),
             resident: (self.name != "driver").then(|| self.cache.resident(&setup.dataset.keys)),
             capacity: setup.capacity,
@@ -277,7 +276,7 @@ impl<K: Key, V: Value> Subject<K, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cache::workload;
+    use crate::cache::{contender, workload};
 
     #[test]
     fn scenarios_measure_every_eligible_contender() {
@@ -292,12 +291,21 @@ mod tests {
             Scenario::Mixed80,
             Scenario::Storm,
             Scenario::TtlCost,
+            Scenario::TtlHit10kDefault,
+            Scenario::LoadMiss,
         ] {
-            let rows =
-                measure(scenario, &dataset, &config, &|_| {}).expect("measurement should succeed");
-            assert_eq!(rows[0].0, contender::WEFT);
+            let specs = match scenario {
+                Scenario::TtlCost => contender::weft_variants(),
+                Scenario::TtlHit10kDefault | Scenario::LoadMiss => contender::loading(),
+                _ => contender::all(),
+            };
+            let rows = measure(scenario, specs, &dataset, &config, &|_| {});
+            let rows = rows.expect("measurement should succeed");
+            assert_eq!((rows[0].0, rows[1].0), (contender::WEFT, COPY));
             for (name, row) in rows {
                 assert!(row.mops.values().all(|&mops| mops > 0.0), "{scenario:?} {name}: {row:?}");
+                // A sum of clock readings that failed to cancel would be enormous.
+                assert!(row.cpu_ns.values().all(|nanos| (0.0..1e9).contains(nanos)), "{row:?}");
                 assert!(row.p50_ns.is_some() && row.p999_ns >= row.p50_ns);
                 assert_eq!(
                     row.hit_ratio.is_some(),

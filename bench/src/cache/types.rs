@@ -1,7 +1,7 @@
 //! Key and value types used in the workloads.
 //!
 //! Keys are either 24-byte strings, which every cache must copy, or integers. Values are either
-//! shared 256-byte blocks, or integers where only the cache's own overhead should count.
+//! shared 256-byte blocks or structs, or integers where only the cache's own overhead should count.
 
 use std::borrow::Borrow;
 use std::hash::Hash;
@@ -17,6 +17,12 @@ pub(crate) type Text = [u8; TEXT_BYTES];
 
 /// A shared 256-byte value.
 pub(crate) type Block = Arc<[u8]>;
+
+/// An application's own type, of the same size as a [`Block`]. Weft cannot know that dropping it
+/// only frees memory.
+pub(crate) struct User {
+    pub(super) fields: [u8; BLOCK_BYTES],
+}
 
 /// A key type that every contender can use.
 pub(crate) trait Key: Copy + Eq + Hash + Send + Sync + 'static {
@@ -87,6 +93,13 @@ impl Value for Block {
     #[inline]
     fn touch(&self) -> u8 {
         self[0]
+    }
+}
+
+impl Value for Arc<User> {
+    #[inline]
+    fn touch(&self) -> u8 {
+        self.fields[0]
     }
 }
 

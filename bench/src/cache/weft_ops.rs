@@ -11,10 +11,11 @@ use tokio::runtime::Builder;
 use weft::{Cache, EntryOptions, Mesh, PublishError};
 
 use super::hash::CLUSTER;
-use super::speed::RunConfig;
 use crate::stats::{self, median};
 use crate::{local_mesh, sys};
 
+/// A round takes seconds here, unlike one of the throughput scenarios.
+pub(crate) const ROUNDS_MAX: usize = 5;
 /// Caches created per round, as in a process with one namespace per database table.
 const CACHES: usize = 1_000;
 /// Tagged entries that remain cached while unrelated tags are invalidated.
@@ -45,13 +46,13 @@ pub(crate) struct WeftOpCosts {
 }
 
 /// Measures each operation once per round and returns the medians.
-pub(crate) fn measure(config: &RunConfig, step: &dyn Fn(&str)) -> anyhow::Result<WeftOpCosts> {
+pub(crate) fn measure(rounds: usize, step: &dyn Fn(&str)) -> anyhow::Result<WeftOpCosts> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("cannot start Weft")?;
     let (mut caches, mut tags, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
     let mut millions = [const { Vec::new() }; 3];
     let mut writes = Vec::new();
-    for round in 0..config.rounds {
+    for round in 0..rounds {
         if sys::interrupted() {
             bail!("interrupted");
         }

@@ -4,7 +4,9 @@
 //! contenders. Popularity ranks are assigned to keys at random, so popular keys are not adjacent in
 //! memory or in insertion order.
 
-use super::types::{BLOCK_BYTES, Block, Text};
+use std::sync::Arc;
+
+use super::types::{BLOCK_BYTES, Block, Text, User};
 use crate::keys::{self, SplitMix};
 
 /// Zipf exponent: the key of rank r is accessed with probability proportional to r^-0.99.
@@ -13,6 +15,8 @@ pub(crate) const SKEW: f64 = 0.99;
 pub(crate) const WRITE_FLAG: u32 = 1 << 31;
 /// Approximate sequence length per key. It is several times what any contender consumes in a slice.
 const STEPS_PER_KEY: usize = 4;
+/// Least length of a random sequence, which is more than a branch predictor can learn.
+const STEPS_RANDOM_MIN: usize = 1 << 18;
 /// Length of a single-key sequence, which fits in the L1 cache.
 const STEPS_HOT: usize = 1_024;
 
@@ -27,6 +31,14 @@ impl Sequence {
     #[must_use]
     pub(crate) fn hot() -> Self {
         Self { steps: vec![0; STEPS_HOT].into() }
+    }
+
+    /// Returns a sequence that draws each of `keys` keys equally often.
+    #[must_use]
+    pub(crate) fn uniform(seed: u64, keys: usize) -> Self {
+        let mut random = SplitMix(seed);
+        let steps = (keys * STEPS_PER_KEY).next_power_of_two().max(STEPS_RANDOM_MIN);
+        Self { steps: (0..steps).map(|_| (random.next() % keys as u64) as u32).collect() }
     }
 
     /// Returns a Zipf-distributed sequence over `keys` keys, in which the fraction `writes` of the
@@ -56,7 +68,7 @@ impl Sequence {
 }
 
 /// Returns a random permutation of `0..count`.
-fn shuffled(seed: u64, count: usize) -> Vec<u32> {
+pub(super) fn shuffled(seed: u64, count: usize) -> Vec<u32> {
     let count = u32::try_from(count).expect("invariant: the key count fits in a u32");
     let mut random = SplitMix(!seed);
     let mut indices: Vec<u32> = (0..count).collect();
@@ -130,6 +142,13 @@ pub(crate) fn number_keys(seed: u64, count: usize) -> Vec<u64> {
 #[must_use]
 pub(crate) fn blocks(count: usize) -> Vec<Block> {
     (0..count).map(|number| Block::from([number.to_le_bytes()[0]; BLOCK_BYTES])).collect()
+}
+
+/// Like [`blocks`], with an application's type.
+#[must_use]
+pub(crate) fn users(count: usize) -> Vec<Arc<User>> {
+    let user = |number: usize| User { fields: [number.to_le_bytes()[0]; BLOCK_BYTES] };
+    (0..count).map(user).map(Arc::new).collect()
 }
 
 #[cfg(test)]

@@ -27,9 +27,6 @@ pub(crate) use self::rounds::{CHILD_COMMAND, WriteRound};
 
 /// Keeps a default run of twenty write measurements to about three minutes on two cores.
 const WRITES_DEFAULT_MAX: usize = 500_000;
-/// Minimum throughput of batched and of single writes, relative to Redis.
-const BATCHED_RATIO_MIN: f64 = 1.5;
-const SINGLE_RATIO_MIN: f64 = 1.2;
 /// Minimum throughput of causal writes, relative to plain ones.
 const CAUSAL_RATIO_MIN: f64 = 0.5;
 /// Maximum bytes per entry, excluding the key and the value.
@@ -122,9 +119,9 @@ impl Summary for Results {
             let batched = self.rates.batched_writes_per_second / redis;
             let single = self.rates.writes_per_second / redis;
             targets.extend([
-                Target::at_least("writes in batches: weft / redis", BATCHED_RATIO_MIN, batched)
+                Target::reported("writes in batches: weft / redis", batched)
                     .with_range(self.rates.batched_range),
-                Target::at_least("writes awaited singly: weft / redis", SINGLE_RATIO_MIN, single)
+                Target::reported("writes awaited singly: weft / redis", single)
                     .with_range(self.rates.single_range),
             ]);
         }

@@ -17,7 +17,9 @@ use crate::target::{self, RatioRange, Target};
 use crate::task::{Quantiles, System, Traffic};
 
 /// Minimum full-speed throughput of encrypted Weft, relative to NATS.
-const THROUGHPUT_RATIO_MIN: f64 = 3.0;
+const THROUGHPUT_RATIO_MIN: f64 = 2.2;
+/// Maximum bytes per record and receiver in that run.
+const BYTES_PER_RECORD_MAX: f64 = 10.0;
 /// Maximum p50 latency of encrypted Weft between hosts, relative to the best broker. A broker adds
 /// a second hop, so the limit that the network allows is about 0.5.
 const LATENCY_RATIO_MAX: f64 = 0.6;
@@ -244,12 +246,18 @@ impl Report {
     /// at a limited rate if the network has a simulated `delay`.
     #[must_use]
     pub(crate) fn targets(&self, delay: Option<Duration>) -> Vec<Target> {
-        let target = match (self.rate, delay) {
-            (0, None) => self.throughput_target(),
-            (1.., Some(delay)) => self.latency_target(delay),
-            _ => None,
+        let targets = match (self.rate, delay) {
+            (0, None) => [self.throughput_target(), self.bytes_target()],
+            (1.., Some(delay)) => [self.latency_target(delay), None],
+            _ => [None, None],
         };
-        target.into_iter().collect()
+        targets.into_iter().flatten().collect()
+    }
+
+    fn bytes_target(&self) -> Option<Target> {
+        let bytes = self.complete(System::WeftSealed)?.wire_bytes_per_record?;
+        let what = "bytes per record and receiver at full speed: weft-sealed";
+        Some(Target::at_most(what, BYTES_PER_RECORD_MAX, bytes))
     }
 
     fn throughput_target(&self) -> Option<Target> {

@@ -144,10 +144,12 @@ fn targets_compare_encrypted_weft_with_the_brokers() {
         ]);
         let targets =
             Report { rate, peers_compared, ..report(Some(measurements(0.1))) }.targets(delay);
-        targets.iter().map(|target| (target.needed, target.measured, target.holds)).collect()
+        let verdict = |it: &Target| Some((it.needed?, it.measured, it.holds?));
+        targets.iter().filter_map(verdict).collect()
     };
     let delay = Some(Duration::from_micros(250));
-    assert_eq!(verdicts(0, None, 0), [(3.0, 2.0, false)]);
+    let bytes = measurements(1.0).wire_bytes_per_record.expect("traffic was measured");
+    assert_eq!(verdicts(0, None, 0), [(2.2, 2.0, false), (10.0, bytes, bytes <= 10.0)]);
     assert_eq!(verdicts(1_000, delay, 0), [(0.6, 0.5, true)]);
     assert_eq!(verdicts(1_000, delay, 1), [], "a run that lost records meets no target");
     assert_eq!(verdicts(1_000, None, 0), []);

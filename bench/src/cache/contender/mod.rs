@@ -6,12 +6,18 @@
 
 mod bounds;
 mod candidate;
+mod loading;
 pub(super) mod slice;
 mod third_party;
 mod weft_adapter;
 
+use std::time::Duration;
+
 use self::slice::{Plan, SliceResult, StormResult};
-use super::types::{Key, Value};
+use super::types::{Key, Text, Value};
+
+/// Long enough that nothing expires during a run, so that only the expiry checks are measured.
+const ONE_DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A cache of keys `K` and values `V`.
 pub(crate) trait Contender<K: Key, V: Value>: Sync {
@@ -28,6 +34,14 @@ pub(crate) trait Contender<K: Key, V: Value>: Sync {
     fn cloned(&self, key: &K) -> Option<V>;
     /// Inserts a value that was loaded after a miss.
     fn fill(&self, key: &K, value: &V);
+    /// Returns a handle to the value, after storing `loaded` if the key is missing. The contenders
+    /// of [`loading()`] use their single-flight calls.
+    fn load(&self, key: &K, loaded: V) -> V {
+        self.cloned(key).unwrap_or_else(|| {
+            self.fill(key, &loaded);
+            loaded
+        })
+    }
     /// Inserts a value, replacing any existing one.
     fn overwrite(&self, key: &K, value: &V);
     /// Removes an entry.
@@ -113,6 +127,12 @@ pub(crate) struct ContenderSpec<K: Key, V: Value> {
 
 /// Weft with default settings.
 pub(crate) const WEFT: &str = "weft";
+/// A second cache like [`WEFT`], which shows how far equal contenders differ.
+pub(crate) const COPY: &str = "weft-copy";
+/// Weft whose writers drop removed values.
+pub(crate) const WITH_DROP_INLINE: &str = "weft+drop_inline";
+/// The fastest competitor that keeps to its capacity.
+pub(crate) const QUICK: &str = "quick_cache";
 /// Weft with a time to live.
 pub(crate) const WITH_TTL: &str = "weft+ttl";
 /// Weft with a time to live and a time to idle.
@@ -130,7 +150,7 @@ pub(crate) fn all<K: Key, V: Value>() -> Vec<ContenderSpec<K, V>> {
     vec![
         spec(WEFT, Weft, weft_adapter::weft as Factory<K, V>),
         spec("moka", Competitor, third_party::moka),
-        spec("quick_cache", Competitor, third_party::quick_cache),
+        spec(QUICK, Competitor, third_party::quick_cache),
         spec("scc::HashCache", Competitor, third_party::hash_cache),
         spec("TinyUFO", Competitor, third_party::tinyufo),
         spec("foyer-s3fifo", Competitor, third_party::foyer_s3fifo),
@@ -152,6 +172,30 @@ pub(crate) fn weft_variants<K: Key, V: Value>() -> Vec<ContenderSpec<K, V>> {
         spec(WITH_TTL, weft_adapter::with_ttl),
         spec(WITH_IDLE, weft_adapter::with_idle),
         spec(WITH_MAX_STALENESS, weft_adapter::with_max_staleness),
+    ]
+}
+
+/// Returns the caches that have single-flight loads. All but quick_cache, which has no expiry, get
+/// a time to live.
+#[must_use]
+pub(crate) fn loading<V: Value>() -> Vec<ContenderSpec<Text, V>> {
+    let spec = |name, kind, build| ContenderSpec { name, kind, build };
+    vec![
+        spec(WEFT, Kind::Weft, weft_adapter::with_ttl as Factory<Text, V>),
+        spec("moka", Kind::Competitor, third_party::moka_with_ttl),
+        spec(QUICK, Kind::Competitor, loading::quick_cache),
+    ]
+}
+
+/// Returns the contenders for values of an application's type.
+#[must_use]
+pub(crate) fn for_structs<K: Key, V: Value>() -> Vec<ContenderSpec<K, V>> {
+    let spec = |name, kind, build| ContenderSpec { name, kind, build };
+    vec![
+        spec(WEFT, Kind::Weft, weft_adapter::weft as Factory<K, V>),
+        spec(WITH_DROP_INLINE, Kind::Weft, weft_adapter::with_drop_inline),
+        spec("moka", Kind::Competitor, third_party::moka),
+        spec(QUICK, Kind::Competitor, third_party::quick_cache),
     ]
 }
 

@@ -2,8 +2,11 @@
 //!
 //! A loop follows a pregenerated access sequence and measures throughput, hit ratio and
 //! per-operation latency. Its own overhead (reading four bytes of the sequence and the key, plus
-//! one hash) is reported as the contender `driver`. Threads are not pinned to cores. The stop flag
-//! is checked every [`BATCH`] operations, and keys and results are opaque to the optimiser.
+//! one hash) is reported as the contender `driver`. Threads are not pinned to cores. The clock is
+//! read every [`BATCH`] operations, and keys and results are opaque to the optimiser.
+//!
+//! Other contenders have run since a contender's last slice, so each begins with a warm-up of the
+//! same duration, on the same threads.
 
 use std::hint::black_box;
 use std::sync::Barrier;
@@ -19,10 +22,12 @@ use crate::cache::types::{Key, Value};
 use crate::cache::workload::{Sequence, WRITE_FLAG};
 use crate::sys;
 
-/// Operations between checks of the stop flag. A batch takes a few microseconds.
+/// Operations between two reads of the clock, which then cost under 1 % of the fastest loop.
 const BATCH: usize = 1_024;
 /// One in this many operations is timed. Prime, to avoid aliasing with patterns in the workload.
 const SAMPLE_EVERY: usize = 37;
+/// The values that loads cycle through, which is the least number of keys in a run.
+const LOADED_VALUES: usize = 1_000;
 /// Longer latencies are clamped to this value.
 const LATENCY_NANOS_MAX: u64 = 10_000_000_000;
 /// Maximum removals between two clock reads.
@@ -37,6 +42,8 @@ pub(crate) enum Operation {
     Clone,
     /// Read, and fill after a miss. Steps marked with [`WRITE_FLAG`] overwrite instead.
     GetOrInsert,
+    /// Get or load, with the contender's protection against concurrent loads.
+    Load,
 }
 
 /// The parameters of one slice.
@@ -61,12 +68,15 @@ pub(crate) struct SliceResult {
     /// Millions of operations per second, summed over all threads.
     pub(crate) mops: f64,
     pub(crate) operations: u64,
-    /// CPU time, which is less than the elapsed time if a thread was blocked.
+    /// The steps of the sequence that the first thread took, including its warm-up.
+    pub(crate) steps: usize,
+    /// CPU time of the process, including the contender's background threads. In a storm, that of
+    /// the reader alone.
     pub(crate) cpu_nanos: u64,
     pub(crate) reads: u64,
     pub(crate) hits: u64,
     /// Latencies of single operations, if they were timed.
-    pub(crate) latency_ns: Histogram<u64>,
+    pub(crate) latency_ns: Vec<u64>,
 }
 
 impl SliceResult {
@@ -91,7 +101,7 @@ pub(crate) fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, 3).expect("invariant: the bounds are valid")
 }
 
-/// `None` for a write, or whether a read was a hit.
+/// `None` for a write or a load, or whether a read was a hit.
 type Outcome = Option<bool>;
 
 /// Runs one slice on `plan.threads` threads.
@@ -99,36 +109,48 @@ pub(super) fn run<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
     contender: &C,
     plan: &Plan<'_, K, V>,
 ) -> SliceResult {
-    let stop = CachePadded::new(AtomicBool::new(false));
-    let ready = Barrier::new(plan.threads + 1);
+    let all = Barrier::new(plan.threads);
+    // The last thread to arrive reads the process's clock. Each reads its own first, which makes
+    // the kernel add its latest time to the process's.
+    let process_clock = || {
+        black_box(sys::thread_cpu_nanos());
+        all.wait().is_leader().then(sys::process_cpu_nanos).unwrap_or_default()
+    };
     thread::scope(|scope| {
         let threads: Vec<_> = (0..plan.threads)
             .map(|thread| {
-                let (stop, ready) = (&stop, &ready);
                 let start = plan.start + thread * plan.sequence.len() / plan.threads;
-                scope.spawn(move || {
-                    ready.wait();
-                    run_thread(contender, plan, start, stop)
-                })
+                scope.spawn(move || run_warm(contender, plan, start, process_clock))
             })
             .collect();
-        ready.wait();
-        thread::sleep(plan.duration);
-        // Relaxed: the threads only need to see the flag eventually.
-        stop.store(true, Ordering::Relaxed);
         let results =
             threads.into_iter().map(|thread| thread.join().expect("worker thread panicked"));
         results.reduce(merge).expect("invariant: a plan has at least one thread")
     })
 }
 
+/// Warms up, and then measures between two readings of `cpu_clock`. If different threads take the
+/// two, their results wrap around and add up to the difference.
+fn run_warm<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
+    contender: &C,
+    plan: &Plan<'_, K, V>,
+    start: usize,
+    cpu_clock: impl Fn() -> u64,
+) -> SliceResult {
+    let warm_up = run_thread(contender, plan, start).steps;
+    let before = cpu_clock();
+    let result = run_thread(contender, plan, start + warm_up);
+    let cpu_nanos = cpu_clock().wrapping_sub(before);
+    SliceResult { cpu_nanos, steps: warm_up + result.steps, ..result }
+}
+
 fn merge(mut sum: SliceResult, other: SliceResult) -> SliceResult {
     sum.mops += other.mops;
     sum.operations += other.operations;
-    sum.cpu_nanos += other.cpu_nanos;
+    sum.cpu_nanos = sum.cpu_nanos.wrapping_add(other.cpu_nanos);
     sum.reads += other.reads;
     sum.hits += other.hits;
-    sum.latency_ns.add(other.latency_ns).expect("invariant: the histograms have the same bounds");
+    sum.latency_ns.extend(other.latency_ns);
     sum
 }
 
@@ -137,20 +159,19 @@ fn run_thread<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
     contender: &C,
     plan: &Plan<'_, K, V>,
     start: usize,
-    stop: &AtomicBool,
 ) -> SliceResult {
-    let (keys, values, sequence) = (plan.keys, plan.values, plan.sequence);
+    let (keys, values, sequence, duration) = (plan.keys, plan.values, plan.sequence, plan.duration);
     let access_at = |step| sequence.at(step);
     match plan.operation {
-        Operation::Borrow => run_loop(plan.timed, start, stop, |step| {
+        Operation::Borrow => run_loop(plan.timed, start, duration, |step| {
             let key = black_box(&keys[access_at(step) as usize]);
             Some(black_box(contender.borrow(key)).is_some())
         }),
-        Operation::Clone => run_loop(plan.timed, start, stop, |step| {
+        Operation::Clone => run_loop(plan.timed, start, duration, |step| {
             let key = black_box(&keys[access_at(step) as usize]);
             Some(black_box(contender.cloned(key)).is_some())
         }),
-        Operation::GetOrInsert => run_loop(plan.timed, start, stop, |step| {
+        Operation::GetOrInsert => run_loop(plan.timed, start, duration, |step| {
             let access = access_at(step);
             let index = (access & !WRITE_FLAG) as usize;
             let key = black_box(&keys[index]);
@@ -164,6 +185,12 @@ fn run_thread<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
             }
             Some(hit)
         }),
+        Operation::Load => run_loop(plan.timed, start, duration, |step| {
+            let key = black_box(&keys[access_at(step) as usize]);
+            // A loader's value is new, and so is in the CPU cache.
+            black_box(contender.load(key, values[step % LOADED_VALUES].clone()));
+            None
+        }),
     }
 }
 
@@ -171,17 +198,16 @@ fn run_thread<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
 fn run_loop(
     timed: bool,
     start: usize,
-    stop: &AtomicBool,
+    duration: Duration,
     operation: impl Fn(usize) -> Outcome,
 ) -> SliceResult {
     let (mut operations, mut reads, mut hits) = (0_usize, 0, 0);
-    let mut latency_ns = latency_histogram();
+    let mut latency_ns = Vec::new();
     let mut count = |outcome: Outcome| {
         reads += u64::from(outcome.is_some());
         hits += u64::from(outcome == Some(true));
     };
-    let (started_at, cpu_start) = (Instant::now(), sys::thread_cpu_nanos());
-    // Run at least one batch, even if the slice ended before this thread was scheduled.
+    let started_at = Instant::now();
     loop {
         let first = start + operations;
         if timed {
@@ -189,7 +215,7 @@ fn run_loop(
                 if step % SAMPLE_EVERY == 0 {
                     let before = Instant::now();
                     count(operation(step));
-                    latency_ns.saturating_record(nanos_since(before));
+                    latency_ns.push(nanos_since(before));
                 } else {
                     count(operation(step));
                 }
@@ -200,14 +226,14 @@ fn run_loop(
             }
         }
         operations += BATCH;
-        if stop.load(Ordering::Relaxed) {
+        if started_at.elapsed() >= duration {
             break;
         }
     }
     let seconds = started_at.elapsed().as_secs_f64();
-    let cpu_nanos = sys::thread_cpu_nanos() - cpu_start;
     let mops = operations as f64 / seconds / 1e6;
-    SliceResult { mops, operations: operations as u64, cpu_nanos, reads, hits, latency_ns }
+    let steps = operations;
+    SliceResult { mops, operations: steps as u64, steps, cpu_nanos: 0, reads, hits, latency_ns }
 }
 
 #[inline]
@@ -216,6 +242,7 @@ fn nanos_since(before: Instant) -> u64 {
 }
 
 /// Runs one reader that fills after misses, and one thread that removes keys at a fixed rate.
+/// Afterwards, the removed keys are stored again.
 pub(super) fn storm<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
     contender: &C,
     plan: &Plan<'_, K, V>,
@@ -223,36 +250,38 @@ pub(super) fn storm<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
 ) -> StormResult {
     let stop = CachePadded::new(AtomicBool::new(false));
     let ready = Barrier::new(2);
-    thread::scope(|scope| {
-        let (stop, ready) = (&stop, &ready);
-        let remover = scope.spawn(move || {
-            // Start half a sequence away, so that keys are not removed just before the reader needs
-            // them.
-            let start = plan.start + plan.sequence.len() / 2;
-            let key_at = |step| &plan.keys[(plan.sequence.at(start + step) & !WRITE_FLAG) as usize];
+    // Start half a sequence away, so that keys are not removed just before the reader needs them.
+    let start = plan.start + plan.sequence.len() / 2;
+    let index_at = |step| (plan.sequence.at(start + step) & !WRITE_FLAG) as usize;
+    let (reader, (removes, removes_mops)) = thread::scope(|scope| {
+        let remover = scope.spawn(|| {
             ready.wait();
-            paced(removes_per_second, stop, |step| contender.remove(black_box(key_at(step))))
-        });
-        let timer = scope.spawn(move || {
-            thread::sleep(plan.duration);
-            stop.store(true, Ordering::Relaxed);
+            let remove = |step| contender.remove(black_box(&plan.keys[index_at(step)]));
+            paced(removes_per_second, &stop, remove)
         });
         ready.wait();
-        let reader = run_thread(contender, plan, plan.start, stop);
-        timer.join().expect("timer thread panicked");
-        StormResult { reader, removes_mops: remover.join().expect("remover thread panicked") }
-    })
+        let reader = run_warm(contender, plan, plan.start, sys::thread_cpu_nanos);
+        // Relaxed: the remover only needs to see the flag eventually.
+        stop.store(true, Ordering::Relaxed);
+        (reader, remover.join().expect("remover thread panicked"))
+    });
+    for index in (0..removes).map(index_at) {
+        if contender.borrow(&plan.keys[index]).is_none() {
+            contender.fill(&plan.keys[index], &plan.values[index]);
+        }
+    }
+    StormResult { reader, removes_mops }
 }
 
-/// Calls `action` at up to `per_second` calls per second. Returns the achieved rate in millions per
-/// second.
-fn paced(per_second: u64, stop: &AtomicBool, action: impl Fn(usize)) -> f64 {
+/// Calls `action` at up to `per_second` calls per second. Returns the number of calls, and their
+/// rate in millions per second.
+fn paced(per_second: u64, stop: &AtomicBool, action: impl Fn(usize)) -> (usize, f64) {
     let started_at = Instant::now();
     let mut done = 0_u64;
     loop {
         let elapsed = started_at.elapsed().as_secs_f64();
         if stop.load(Ordering::Relaxed) {
-            return done as f64 / elapsed / 1e6;
+            return (done as usize, done as f64 / elapsed / 1e6);
         }
         // The count stays below about 10^9, which both types represent exactly.
         let due = (elapsed * per_second as f64) as u64;
@@ -293,15 +322,13 @@ mod tests {
 
     #[test]
     fn loop_counts_every_operation_and_samples_one_in_37() {
-        let stop = AtomicBool::new(false);
         let steps = std::cell::Cell::new(0_u64);
-        let slice = run_loop(true, 0, &stop, |step| {
+        let slice = run_loop(true, 0, Duration::ZERO, |step| {
             steps.set(steps.get() + 1);
-            stop.store(step >= 36 * BATCH, Ordering::Relaxed);
             [None, Some(false), Some(true), Some(true)][step % 4]
         });
-        assert_eq!(steps.get(), 37 * BATCH as u64);
+        assert_eq!((steps.get(), slice.operations), (BATCH as u64, BATCH as u64));
         assert_eq!((slice.reads, slice.hits), (steps.get() * 3 / 4, steps.get() / 2));
-        assert_eq!(slice.latency_ns.len(), BATCH as u64);
+        assert_eq!(slice.latency_ns.len(), BATCH.div_ceil(37));
     }
 }

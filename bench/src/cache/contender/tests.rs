@@ -57,6 +57,18 @@ fn contenders_keep_preloaded_entries_and_respect_capacity() {
 }
 
 #[test]
+fn loading_contenders_load_a_key_once() {
+    let (keys, values) = (workload::text_keys(1, 1), workload::blocks(2));
+    for spec in loading() {
+        let cache = (spec.build)(Capacity { entries: 1_000, single_shard: false });
+        let cache = cache.expect("contender should build");
+        let loaded: Vec<_> =
+            values.iter().map(|value| cache.load(&keys[0], value.clone())).collect();
+        assert_eq!(loaded, [values[0].clone(), values[0].clone()], "{}", spec.name);
+    }
+}
+
+#[test]
 fn legend_lists_every_contender() {
     let names: Vec<&str> = all::<u64, u64>().iter().map(|spec| spec.name).collect();
     let described: Vec<&str> = legend().into_iter().map(|(name, _)| name).collect();

@@ -5,12 +5,20 @@ use quick_cache::UnitWeighter;
 
 use super::super::hash::BuildWeftHasher;
 use super::super::types::{Key, Value};
-use super::{BuildResult, Capacity, Contender};
+use super::{BuildResult, Capacity, Contender, ONE_DAY};
 
 /// Builds moka's synchronous cache.
 pub(super) fn moka<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
     let cache = moka::sync::Cache::builder().max_capacity(capacity.entries as u64);
     Ok(Box::new(Moka::<K, V>(cache.build_with_hasher(BuildWeftHasher::new()))))
+}
+
+/// Builds moka's synchronous cache with a time to live.
+pub(super) fn moka_with_ttl<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
+    let cache = moka::sync::Cache::builder().max_capacity(capacity.entries as u64);
+    Ok(Box::new(Moka::<K, V>(
+        cache.time_to_live(ONE_DAY).build_with_hasher(BuildWeftHasher::new()),
+    )))
 }
 
 struct Moka<K: Key, V: Value>(moka::sync::Cache<K::Owned, V, BuildWeftHasher>);
@@ -34,6 +42,11 @@ impl<K: Key, V: Value> Contender<K, V> for Moka<K, V> {
     #[inline]
     fn overwrite(&self, key: &K, value: &V) {
         self.fill(key, value);
+    }
+
+    #[inline]
+    fn load(&self, key: &K, loaded: V) -> V {
+        self.0.get_with(key.owned(), || loaded)
     }
 
     #[inline]

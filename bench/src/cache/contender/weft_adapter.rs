@@ -1,7 +1,7 @@
 //! Contender adapter for Weft's public cache API.
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use anyhow::Context;
 use tokio::runtime::{Builder, Runtime};
@@ -9,7 +9,8 @@ use weft::{Cache, CacheBuilder, Mesh};
 
 use super::super::hash::CLUSTER;
 use super::super::types::{Key, Value};
-use super::{BuildResult, Capacity, Contender};
+use super::loading::drive;
+use super::{BuildResult, Capacity, Contender, ONE_DAY};
 
 /// A Weft cache with the mesh and runtime that it needs.
 struct WeftCache<V: Value> {
@@ -18,9 +19,6 @@ struct WeftCache<V: Value> {
     /// Keeps the mesh's background tasks running during measurement.
     _runtime: Runtime,
 }
-
-/// Long enough that nothing expires during a run, so that only the expiry checks are measured.
-const ONE_DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Builds a cache in a standalone mesh.
 pub(super) fn weft<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
@@ -35,6 +33,11 @@ pub(super) fn with_ttl<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V
 /// Builds a cache with a time to live and a time to idle.
 pub(super) fn with_idle<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
     build(capacity, |builder| builder.time_to_live(ONE_DAY).time_to_idle(ONE_DAY))
+}
+
+/// Builds a cache whose writers drop removed values.
+pub(super) fn with_drop_inline<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
+    build(capacity, |builder| builder.drop_inline(true))
 }
 
 /// Builds a cache with bounded staleness.
@@ -69,6 +72,12 @@ impl<K: Key, V: Value> Contender<K, V> for WeftCache<V> {
     #[inline]
     fn fill(&self, key: &K, value: &V) {
         self.cache.reserve(key.bytes()).fill(value.clone());
+    }
+
+    #[inline]
+    fn load(&self, key: &K, loaded: V) -> V {
+        let load = self.cache.get_or_load(key.bytes(), async move || Ok::<_, Infallible>(loaded));
+        drive(load).expect("invariant: the key is short and the loader succeeds")
     }
 
     #[inline]

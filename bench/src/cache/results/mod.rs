@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::contender;
 use super::hit_ratio::{self, ReplayResult};
 use super::memory::MemoryUsage;
+use super::paired::Estimate;
 use super::row::{Row, RowKind};
 use super::scenario::Scenario;
 use super::weft_ops::WeftOpCosts;
@@ -43,6 +44,8 @@ pub(crate) struct Results {
     pub(crate) speed: Vec<(Scenario, Vec<(&'static str, Row)>)>,
     pub(crate) memory: Vec<MemoryUsage>,
     pub(crate) costs: Option<WeftOpCosts>,
+    /// The share of a core that an idle cache uses. It is reported among the targets.
+    pub(crate) idle_percent: Option<Estimate>,
     pub(crate) hits: Vec<ReplayResult>,
     pub(crate) targets: Vec<Target>,
 }
@@ -203,7 +206,7 @@ fn speed_table(text: &mut String, scenario: Scenario, rows: &[(&'static str, Row
     threads.sort_by_key(|count| (count.len(), *count));
     threads.dedup();
     writeln!(text, "\n{}", scenario.title()).ok();
-    write!(text, "  {:<16}", "Mops/s").ok();
+    write!(text, "  {:<17}", "Mops/s").ok();
     for count in &threads {
         write!(text, "{:>9}", format!("{count} thr")).ok();
     }
@@ -219,7 +222,7 @@ fn speed_table(text: &mut String, scenario: Scenario, rows: &[(&'static str, Row
     text.push_str(if storm { "   removes baseline\n" } else { "\n" });
     for (name, row) in rows {
         let mark = if row.kind == RowKind::Bound { "*" } else { "" };
-        write!(text, "  {:<16}", format!("{name}{mark}")).ok();
+        write!(text, "  {:<17}", format!("{name}{mark}")).ok();
         for count in &threads {
             write!(text, "{:>9}", format_optional(row.mops.get(*count).copied(), 2)).ok();
         }

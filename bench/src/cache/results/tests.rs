@@ -1,7 +1,7 @@
 //! Pins the output format, which scripts depend on.
 
 use super::*;
-use crate::cache::contender::{PLAIN, WEFT};
+use crate::cache::contender::{COPY, PLAIN, QUICK, WEFT, WITH_DROP_INLINE};
 use crate::cache::targets;
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ fn row(kind: RowKind, one: f64, two: f64) -> Row {
     Row {
         kind,
         mops: BTreeMap::from([("1".to_owned(), one), ("2".to_owned(), two)]),
-        round_mops: BTreeMap::from([(1, vec![one]), (2, vec![two])]),
+        round_cpu_ns: BTreeMap::from([(1, vec![1_000.0 / one]), (2, vec![2_000.0 / two])]),
         cpu_ns: BTreeMap::from([("1".to_owned(), 14.0)]),
         p50_ns: Some(40),
         p99_ns: Some(60),
@@ -72,6 +72,7 @@ fn results(weft: Row) -> Results {
             million_us: [5.0; 3],
             write_p99_us: 1_200.0,
         }),
+        idle_percent: Estimate::of([0.25, 0.75, 1.0]),
         hits: vec![replay(0.38)],
         targets: Vec::new(),
     };
@@ -98,19 +99,22 @@ fn json_field_names_are_stable() {
     assert_eq!(object["hit_ratio"]["OLTP@1%"]["optimum"], 0.6);
     assert_eq!(object["hit_ratio_detail"]["OLTP@1%"]["resident"]["moka"], 11);
     assert_eq!(object["setting"]["timer_ns"], 30);
-    assert_eq!(object["ratios"][0]["range"], json!({"min": 0.8125, "max": 0.8125}));
+    let idle = json!({
+        "what": "idle_ttl: percent of a core", "needed": 0.5, "at_least": false, "measured": 0.75,
+        "holds": false, "interval": {"min": 0.25, "max": 1.0},
+    });
+    assert_eq!(object["ratios"][0], idle);
 }
 
 #[test]
 fn targets_are_checked_against_the_right_rows() {
     let verdicts = |weft| -> Vec<(String, bool)> {
         let targets = results(weft).targets;
-        targets.into_iter().map(|target| (target.what, target.holds)).collect()
+        targets.into_iter().filter_map(|target| Some((target.what, target.holds?))).collect()
     };
     let good = verdicts(row(RowKind::Weft, 66.0, 130.0));
     let passes = |label: &str| good.iter().find(|(text, _)| text.contains(label)).expect(label).1;
-    assert!(passes("hot_borrow: weft / HashMap") && passes("2 threads / 1 thread"));
-    assert!(passes("hot_borrow: weft / moka") && passes("hit ratio, weft - moka"));
+    assert!(passes("hit ratio, weft - moka") && passes("resident entries / capacity"));
     assert!(passes("create a cache") && !passes("invalidate a tag"));
     assert!(passes("a million entries by tag") && !passes("write in a mesh"));
     assert!(!passes("bytes per entry") && !passes("mean of traces: weft - moka"));
@@ -120,60 +124,40 @@ fn targets_are_checked_against_the_right_rows() {
     );
     let within = |(text, _): &&(String, bool)| text.contains("best policy within its capacity");
     assert_eq!(good.iter().find(within), None, "moka exceeded its capacity and should be excluded");
-
-    // Being slower than a competitor at twice its capacity passes. Being slower than one within its
-    // capacity fails.
-    let slow = verdicts(row(RowKind::Weft, 20.0, 20.0));
-    assert!(
-        slow.contains(&("mixed_95_5: weft / fastest competitor within its capacity".into(), true))
-    );
-    let slower = verdicts(row(RowKind::Weft, 15.0, 15.0));
-    assert!(
-        slower
-            .contains(&("mixed_95_5: weft / fastest competitor within its capacity".into(), false))
-    );
 }
 
-/// Returns the threshold, measured value and verdict of one target of a scenario with these rows.
-fn verdict(scenario: Scenario, rows: &[(&'static str, Row)], what: &str) -> (f64, f64, bool) {
-    let speed = vec![(scenario, rows.to_vec())];
-    let targets = targets::check(&Results { speed, ..results(row(RowKind::Weft, 1.0, 1.0)) });
-    let target = targets.iter().find(|target| target.what == what).expect(what);
-    (target.needed, target.measured, target.holds)
+fn with_rows(scenario: Scenario, rows: &[(&'static str, Row)]) -> Results {
+    Results { speed: vec![(scenario, rows.to_vec())], ..results(row(RowKind::Weft, 1.0, 1.0)) }
 }
 
 #[test]
-fn fastest_competitor_includes_those_that_hit_at_least_as_often_as_weft() {
-    let hitting = |kind, mops, ratio| Row { hit_ratio: Some(ratio), ..row(kind, mops, mops) };
-    let against_quick_cache_hitting = |ratio| {
-        let rows = [
-            (WEFT, hitting(RowKind::Weft, 4.0, 0.80)),
-            ("moka", hitting(RowKind::Peer, 1.0, 0.82)),
-            ("quick_cache", hitting(RowKind::Peer, 5.0, ratio)),
-        ];
-        let what = "mixed_95_5: weft / fastest competitor within its capacity";
-        verdict(Scenario::Mixed95, &rows, what)
-    };
-    assert_eq!(against_quick_cache_hitting(0.81), (0.9, 0.8, false), "below moka, above weft");
-    assert_eq!(against_quick_cache_hitting(0.80), (0.9, 0.8, false), "equal to weft");
-    assert_eq!(against_quick_cache_hitting(0.79), (0.9, 4.0, true), "below weft");
-}
-
-#[test]
-fn overwrite_and_storm_targets_compare_with_the_named_competitor() {
+fn speeds_compare_the_named_contenders_at_the_named_thread_count() {
     let rows = [
         (WEFT, row(RowKind::Weft, 4.0, 10.0)),
-        ("quick_cache", row(RowKind::Peer, 5.0, 8.0)),
-        ("scc::HashCache", Row { p999_ns: Some(450), ..row(RowKind::Peer, 2.0, 2.0) }),
+        (WITH_DROP_INLINE, row(RowKind::Weft, 5.0, 1.0)),
+        (QUICK, row(RowKind::Peer, 5.0, 8.0)),
     ];
-    for scenario in [Scenario::Mixed95, Scenario::Mixed80] {
-        let check = |what| verdict(scenario, &rows, &format!("{}{what}", scenario.name()));
-        assert_eq!(check(", 1 thread: weft / quick_cache"), (1.0, 0.8, false));
-        assert_eq!(check(": weft / quick_cache"), (1.0, 1.25, true));
-    }
-    let check = |what| verdict(Scenario::Storm, &rows, what);
-    assert_eq!(check("storm: weft's reader / scc::HashCache's"), (0.95, 2.0, true));
-    assert_eq!(check("storm: weft's p99.9 / best competitor's p99.9"), (1.0, 2.0, false));
+    let check = |scenario, what: &str| {
+        let targets = targets::check(&with_rows(scenario, &rows));
+        let target = targets.iter().find(|target| target.what.ends_with(what)).expect(what);
+        (target.needed, target.measured, target.holds)
+    };
+    assert_eq!(check(Scenario::Mixed80, "1 thread: weft / quick_cache"), (None, 0.8, None));
+    assert_eq!(check(Scenario::Mixed80, "2 threads: weft / quick_cache"), (None, 1.25, None));
+    let inline = check(Scenario::Mixed80Struct, "weft+drop_inline / quick_cache");
+    assert_eq!(inline, (Some(0.9), 1.0, Some(true)));
+}
+
+#[test]
+fn run_is_rejected_if_the_copies_differ_at_any_thread_count() {
+    let check = |two_threads| {
+        let copy = row(RowKind::Weft, 10.2, two_threads);
+        let rows = [(WEFT, row(RowKind::Weft, 10.0, 20.0)), (COPY, copy)];
+        targets::check_copies(&with_rows(Scenario::HotBorrow, &rows))
+    };
+    assert!(check(19.5).is_ok());
+    let error = check(18.0).expect_err("the copies differ by a tenth").to_string();
+    assert!(error.contains("hot_borrow, 2 threads"), "{error}");
 }
 
 #[test]
