@@ -175,7 +175,7 @@ mod netns {
         let report = report(&format!("{flags} --rounds 1"), &["weft-sealed", "redis"]);
         let p50 =
             ["/peers_compared/weft-sealed/latency_us/p50", "/peers_compared/redis/latency_us/p50"];
-        assert_ratio(&report, 0, 0.6, p50);
+        assert_ratio(&report, 0, Some(0.6), p50);
     }
 
     #[test]

@@ -86,9 +86,9 @@ pub use raw::NoMemory;
 #[doc(hidden)]
 pub use raw::prefetch;
 #[doc(hidden)]
-pub use removal::{Removal, RemovalCause};
+pub use removal::{Removal, RemovalCause, is_foreign};
 #[doc(hidden)]
-pub use settings::{CAPACITY_MAX, Settings, is_foreign};
+pub use settings::{CAPACITY_MAX, Settings};
 #[doc(hidden)]
 pub use stats::CacheStats;
 #[doc(hidden)]

@@ -1,4 +1,8 @@
-//! Notifications for removal listeners.
+//! What happens to a removed value: notifications for listeners, and where it may be dropped.
+
+use std::any::TypeId;
+use std::mem::needs_drop;
+use std::sync::Arc;
 
 /// An entry that was removed from a cache, as passed to a removal listener.
 #[derive(Clone, Copy, Debug)]
@@ -28,3 +32,21 @@ pub enum RemovalCause {
 
 /// An application callback that is notified of removed entries.
 pub(crate) type Listener<V> = Box<dyn Fn(&Removal<'_, V>) + Send + Sync>;
+
+/// Returns `true` if dropping a `V` may run application code.
+///
+/// Returns `false` for types that need no drop, and for known standard library types that only
+/// free memory.
+pub fn is_foreign<V: 'static>() -> bool {
+    let known = [
+        TypeId::of::<String>(),
+        TypeId::of::<Vec<u8>>(),
+        TypeId::of::<Box<str>>(),
+        TypeId::of::<Box<[u8]>>(),
+        TypeId::of::<Arc<str>>(),
+        TypeId::of::<Arc<[u8]>>(),
+        TypeId::of::<Arc<String>>(),
+        TypeId::of::<Arc<Vec<u8>>>(),
+    ];
+    needs_drop::<V>() && !known.contains(&TypeId::of::<V>())
+}

@@ -1,14 +1,12 @@
 //! Configuration of a store.
 
-use std::any::TypeId;
-use std::mem::needs_drop;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::clock::TimeSource;
 use super::horizon::Horizon;
 use super::policy::KeyPolicy;
-use super::removal::Listener;
+use super::removal::{Listener, is_foreign};
 
 /// Default capacity of a namespace, in entries.
 const CAPACITY_DEFAULT: usize = 1_000_000;
@@ -111,22 +109,4 @@ impl<V: 'static> Settings<V> {
         #[cfg(not(feature = "planted"))]
         Bugs { leases_revive: false, pushes_blind: false }
     }
-}
-
-/// Returns `true` if dropping a `V` may run application code.
-///
-/// Returns `false` for types that need no drop, and for known standard library types that only
-/// free memory.
-pub fn is_foreign<V: 'static>() -> bool {
-    let known = [
-        TypeId::of::<String>(),
-        TypeId::of::<Vec<u8>>(),
-        TypeId::of::<Box<str>>(),
-        TypeId::of::<Box<[u8]>>(),
-        TypeId::of::<Arc<str>>(),
-        TypeId::of::<Arc<[u8]>>(),
-        TypeId::of::<Arc<String>>(),
-        TypeId::of::<Arc<Vec<u8>>>(),
-    ];
-    needs_drop::<V>() && !known.contains(&TypeId::of::<V>())
 }

@@ -125,9 +125,27 @@ fn proto_layers() -> Vec<Layer> {
 
 fn cache_layers() -> Vec<Layer> {
     let order = [
-        "sync", "horizon", "clock", "removal", "pattern", "raw", "ghost", "shard", "counters",
-        "stats", "fence", "lease", "policy", "adaptive", "error", "entry", "settings", "ratios",
-        "store", "flight",
+        "sync",
+        "horizon",
+        "clock",
+        "removal",
+        "pattern",
+        "raw",
+        "ghost",
+        "lease",
+        "deadlines",
+        "shard",
+        "counters",
+        "stats",
+        "fence",
+        "policy",
+        "adaptive",
+        "error",
+        "entry",
+        "settings",
+        "ratios",
+        "store",
+        "flight",
     ];
     order.map(layer).into()
 }

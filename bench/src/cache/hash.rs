@@ -17,8 +17,7 @@ pub(crate) struct BuildWeftHasher {
 }
 
 impl BuildWeftHasher {
-    /// Returns the hash function of [`CLUSTER`]. Each call leaks a few bytes, and a run makes only
-    /// a few dozen calls.
+    /// Returns the hash function of [`CLUSTER`]. Each call leaks about a hundred bytes.
     #[must_use]
     pub(super) fn new() -> Self {
         let cluster = ClusterName::new(CLUSTER).expect("invariant: the cluster name is valid");

@@ -3,6 +3,9 @@
 //! In each round, every contender runs one short slice per thread count, in a new random order. A
 //! contender keeps its entries and its position in the access sequence between rounds. Speeds are
 //! medians over rounds. Weft runs twice, as a check of the method.
+//!
+//! The speed of a small cache depends on where it happens to lie in memory, by several percent.
+//! Small caches are therefore built anew for each round.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +14,7 @@ use anyhow::bail;
 use hdrhistogram::Histogram;
 
 use super::contender::slice::{Operation, Plan, SliceResult, latency_histogram};
-use super::contender::{Benchmark, COPY, Capacity, ContenderSpec, Kind};
+use super::contender::{Benchmark, BuildResult, COPY, Capacity, ContenderSpec, Kind};
 use super::row::Row;
 use super::scenario::Scenario;
 use super::types::{Key, Value};
@@ -52,8 +55,7 @@ pub(crate) struct Dataset<K, V> {
 
 /// A contender and its accumulated measurements.
 struct Subject<K: Key, V: Value> {
-    name: &'static str,
-    kind: Kind,
+    spec: ContenderSpec<K, V>,
     cache: Box<dyn Benchmark<K, V>>,
     mops: BTreeMap<usize, Vec<f64>>,
     cpu: BTreeMap<usize, Vec<f64>>,
@@ -91,7 +93,7 @@ pub(crate) fn measure<K: Key, V: Value>(
     specs.insert(1, ContenderSpec { name: COPY, ..specs[0] });
     for spec in specs {
         if is_eligible(scenario, spec.kind) {
-            subjects.push(prepare(&spec, &setup)?);
+            subjects.push(prepare(spec, &setup)?);
         }
     }
     for round in 0..config.rounds {
@@ -100,10 +102,16 @@ pub(crate) fn measure<K: Key, V: Value>(
             if sys::interrupted() {
                 bail!("interrupted");
             }
-            run_round(&mut subjects[index as usize], &setup, config, round);
+            let subject = &mut subjects[index as usize];
+            if setup.operation != Operation::GetOrInsert
+                && (1..=MANY_ENTRIES).contains(&setup.preloaded)
+            {
+                subject.cache = build(&subject.spec, &setup)?;
+            }
+            run_round(subject, &setup, config, round);
         }
     }
-    Ok(subjects.into_iter().map(|subject| (subject.name, subject.row(&setup))).collect())
+    Ok(subjects.into_iter().map(|subject| (subject.spec.name, subject.row(&setup))).collect())
 }
 
 /// Returns whether a contender supports the writes or eviction that a scenario needs.
@@ -160,10 +168,10 @@ fn setup<K: Key, V: Value>(
     Setup { dataset, sequence, scenario, operation, capacity, preloaded }
 }
 
-fn prepare<K: Key, V: Value>(
+fn build<K: Key, V: Value>(
     spec: &ContenderSpec<K, V>,
     setup: &Setup<'_, K, V>,
-) -> anyhow::Result<Subject<K, V>> {
+) -> BuildResult<K, V> {
     let mut cache = (spec.build)(Capacity { entries: setup.capacity, single_shard: false })?;
     let Dataset { keys, values } = setup.dataset;
     cache.preload(&keys[..setup.preloaded], &values[..setup.preloaded]);
@@ -177,10 +185,16 @@ fn prepare<K: Key, V: Value>(
             }
         }
     }
+    Ok(cache)
+}
+
+fn prepare<K: Key, V: Value>(
+    spec: ContenderSpec<K, V>,
+    setup: &Setup<'_, K, V>,
+) -> anyhow::Result<Subject<K, V>> {
     Ok(Subject {
-        name: spec.name,
-        kind: spec.kind,
-        cache,
+        cache: build(&spec, setup)?,
+        spec,
         mops: BTreeMap::new(),
         cpu: BTreeMap::new(),
         latency_ns: latency_histogram(),
@@ -257,7 +271,7 @@ impl<K: Key, V: Value> Subject<K, V> {
                 .collect()
         };
         Row {
-            kind: self.kind.into(),
+            kind: self.spec.kind.into(),
             mops: medians(&self.mops),
             cpu_ns: medians(&self.cpu),
             round_cpu_ns: self.cpu,
@@ -265,7 +279,8 @@ impl<K: Key, V: Value> Subject<K, V> {
             p99_ns: nanos(0.99),
             p999_ns: nanos(0.999),
             hit_ratio: (evicts && self.reads > 0).then(|| self.hits as f64 / self.reads as f64),
-            resident: (self.name != "driver").then(|| self.cache.resident(&setup.dataset.keys)),
+            resident: (self.spec.name != "driver")
+                .then(|| self.cache.resident(&setup.dataset.keys)),
             capacity: setup.capacity,
             removes_mops: median(self.removes),
             calm_mops: median(self.baseline_mops),

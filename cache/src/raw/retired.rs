@@ -20,8 +20,7 @@ use crate::sync::{
 
 use super::node::{Node, OwnedNode};
 use super::prefetch::{LINE_BYTES, prefetch_for_write};
-use crate::removal::{Listener, Removal, RemovalCause};
-use crate::settings::is_foreign;
+use crate::removal::{Listener, Removal, RemovalCause, is_foreign};
 
 /// Number of nodes that are retired together. Larger batches cost less per node, but each of up to
 /// 64 shards keeps a partial batch in memory.

@@ -12,7 +12,8 @@ use std::mem;
 use super::{Shards, Store, lock};
 use crate::error::NotStored;
 use crate::raw::{Bucket, FreeLists, Garbage, OwnedNode, STORE_BACKLOG_MAX, Zeroed};
-use crate::settings::{Weigher, is_foreign};
+use crate::removal::is_foreign;
+use crate::settings::Weigher;
 use crate::sync::{ask_again_for_threads, drop_rejected, drop_store_later, stores_leaving};
 
 /// Maximum number of entries that are freed inline when a cache is dropped, if that runs no
