@@ -118,6 +118,7 @@ pub(super) struct LoadCounters {
 }
 
 impl LoadCounters {
+    #[inline]
     pub(super) fn record_load(&self, failed: bool, elapsed: Duration) {
         self.durations[Times::place_of(elapsed)].fetch_add(1, Relaxed);
         self.nanos.fetch_add(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX), Relaxed);

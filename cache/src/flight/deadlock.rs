@@ -30,6 +30,7 @@ thread_local! {
 }
 
 impl LoadId {
+    #[inline]
     pub(super) fn new() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         // Whatever preceded a lower ID is visible to the thread that takes a higher one.

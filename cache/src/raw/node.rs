@@ -307,6 +307,12 @@ impl<'g, V> NodeRef<'g, V> {
         unsafe { slice::from_raw_parts(self.tail(), Node::<V>::key_len(self.node().lengths)) }
     }
 
+    /// Prefetches the end of a key of this length, which is often in the line after the header.
+    #[inline]
+    pub(crate) fn prefetch_key_end(self, len: usize) {
+        prefetch(self.tail().wrapping_add(len).wrapping_sub(1));
+    }
+
     #[inline]
     fn tail(self) -> *const u8 {
         // A type's size is a multiple of its alignment, and a node's alignment is at least 8. The

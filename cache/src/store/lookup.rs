@@ -15,7 +15,7 @@ use crate::clock::Tick;
 use crate::entry::Entry;
 use crate::horizon::BootTime;
 use crate::lease::is_leased;
-use crate::raw::{Bucket, Fingerprint, NodeRef, SLOTS};
+use crate::raw::{Bucket, Fingerprint, NodeRef, SLOTS, prefetch};
 use crate::sync::{Guard, pin};
 
 /// Buckets that a scan visits under one epoch guard: a few hundred entries.
@@ -32,9 +32,12 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         read: impl FnOnce(Entry<'_, V>) -> R,
     ) -> Option<R> {
+        // In a large or sparse table the bucket is rarely in the CPU cache, so pin meanwhile.
+        let home = self.primary_bucket(hash);
+        prefetch(home);
         let guard = pin();
         self.counters.record_lookup(&guard);
-        let found = self.find_counted(hash, key, &guard);
+        let found = self.find_fresh::<true>(home, hash, key, &guard);
         if found.is_none() {
             self.counters.record_miss(&guard);
         }
@@ -60,7 +63,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
-        self.find_fresh::<false>(hash, key, guard)
+        self.find_fresh::<false>(self.primary_bucket(hash), hash, key, guard)
     }
 
     /// Finds the entry for a lookup that the caller counts as a hit or a miss.
@@ -71,18 +74,19 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
-        self.find_fresh::<true>(hash, key, guard)
+        self.find_fresh::<true>(self.primary_bucket(hash), hash, key, guard)
     }
 
     #[inline(always)]
     fn find_fresh<'g, const IS_COUNTED: bool>(
         &'g self,
+        home: &'g Bucket<V>,
         hash: KeyHash,
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
         match self.settings.max_staleness {
-            None => self.find_any::<IS_COUNTED>(hash, key, guard),
+            None => self.find_any::<IS_COUNTED>(home, hash, key, guard),
             Some(_) => self.find_bounded::<IS_COUNTED>(hash, key, guard),
         }
     }
@@ -106,7 +110,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             return None;
         }
         let proven = self.clock.since_base(proven.as_nanos());
-        let node = self.find_any::<IS_COUNTED>(hash, key, guard)?;
+        let node = self.find_any::<IS_COUNTED>(self.primary_bucket(hash), hash, key, guard)?;
         let age = now.saturating_sub(proven.max(node.filled_at().nanos()));
         (age <= *max_nanos).then_some(node)
     }
@@ -132,11 +136,12 @@ impl<V: Send + Sync + 'static> Store<V> {
     #[inline(always)]
     fn find_any<'g, const IS_COUNTED: bool>(
         &'g self,
+        home: &'g Bucket<V>,
         hash: KeyHash,
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
-        let (bucket, slot, node) = self.find_entry(hash, key, guard)?;
+        let (bucket, slot, node) = self.find_in_chain(home, hash, key, guard)?;
         self.access::<IS_COUNTED>(bucket, slot, node)
     }
 
@@ -148,11 +153,22 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<(&'g Bucket<V>, usize, NodeRef<'g, V>)> {
-        let fingerprint = Fingerprint::from_hash(hash.0);
-        let base = self.shard_of(hash) * self.stride;
-        let mut bucket = &self.buckets[base + self.home_bucket(hash)];
+        self.find_in_chain(self.primary_bucket(hash), hash, key, guard)
+    }
+
+    /// Searches the hash's primary bucket, `home`, and its overflow buckets.
+    #[inline(always)]
+    fn find_in_chain<'g>(
+        &'g self,
+        home: &'g Bucket<V>,
+        hash: KeyHash,
+        key: &[u8],
+        guard: &'g Guard,
+    ) -> Option<(&'g Bucket<V>, usize, NodeRef<'g, V>)> {
+        let (fingerprint, mut bucket) = (Fingerprint::from_hash(hash.0), home);
         loop {
             if let Some((slot, node)) = bucket.any_matching(fingerprint, guard) {
+                node.prefetch_key_end(key.len());
                 if keys_equal(node.key(), key) {
                     return Some((bucket, slot, node));
                 }
@@ -160,7 +176,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                     return Some((bucket, slot, node));
                 }
             }
-            bucket = &self.buckets[base + bucket.next()?];
+            bucket = &self.buckets[bucket.next()? + self.shard_of(hash) * self.stride];
         }
     }
 

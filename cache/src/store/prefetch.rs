@@ -39,7 +39,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     #[inline]
-    fn primary_bucket(&self, hash: KeyHash) -> &Bucket<V> {
+    pub(super) fn primary_bucket(&self, hash: KeyHash) -> &Bucket<V> {
         &self.buckets[self.shard_of(hash) * self.stride + self.home_bucket(hash)]
     }
 }
