@@ -218,7 +218,8 @@ impl Repair {
     }
 
     fn reorder_window(&self, peer: PeerId) -> Duration {
-        (self.round_trip(peer) * 2).clamp(REORDER_MIN, REORDER_MAX)
+        // With the random extension in `want`, the delay stays within the maximum.
+        (self.round_trip(peer) * 2).clamp(REORDER_MIN, REORDER_MAX * 2 / 3)
     }
 
     /// Returns the smoothed round-trip time to a peer, or zero before the first sample.

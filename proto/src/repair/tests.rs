@@ -104,7 +104,10 @@ fn reorder_window_grows_with_rtt_and_jitter() {
     };
     assert_eq!([delay_micros(0), delay_micros(99)], [4_000, 5_980]);
     repair.measured(PeerId(3), Duration::from_secs(60));
-    assert_eq!(repair.reorder_window(PeerId(3)), REORDER_MAX, "the window is capped");
+    repair.gaps.clear();
+    repair.want(origin(), Some(PeerId(3)), at(0), 99);
+    let longest = repair.poll_timeout().unwrap().saturating_since(at(0));
+    assert!(longest > REORDER_MAX * 9 / 10 && longest <= REORDER_MAX, "{longest:?}");
 }
 
 #[test]

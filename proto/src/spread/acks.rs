@@ -15,6 +15,8 @@ use crate::time::Instant;
 /// The pause in a stream after which it is acknowledged. Within a data centre, that arrives before
 /// the origin's first beacon, and so takes one packet instead of two.
 const PAUSE: Duration = BEACON_DELAYS[0].saturating_sub(Duration::from_millis(3));
+/// A pause may be this much shorter, so that a fast stream does not move its deadline every time.
+const PAUSE_SLACK: Duration = Duration::from_millis(3);
 /// Acknowledgement delay per member, so that an origin with 1,000 receivers gets at most 1,000
 /// acknowledgements per second.
 const DELAY_PER_MEMBER: Duration = Duration::from_millis(1);
@@ -64,7 +66,10 @@ impl Acks {
             if pending.bytes >= ACK_BYTES {
                 pending.latest = now;
             }
-            pending.deadline = pending.latest.min(now + PAUSE);
+            let deadline = pending.latest.min(now + PAUSE);
+            if !(pending.deadline..pending.deadline + PAUSE_SLACK).contains(&deadline) {
+                pending.deadline = deadline;
+            }
         }
         self.put(origin, pending);
     }
