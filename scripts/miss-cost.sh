@@ -13,5 +13,5 @@ cd "$(dirname "$0")/.."
 source scripts/lib/build.sh
 source scripts/lib/instructions.sh
 
-count_instructions "${1-}" 'Instructions of a miss that loads and evicts' 9000 \
+count_instructions "${1-}" 'Instructions of a miss that loads and evicts' 7750 \
   weft_sim::miss::load_counted miss --misses

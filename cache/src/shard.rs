@@ -565,7 +565,12 @@ impl<V: Send + Sync + 'static> Shard<V> {
 /// Returns the time from which periodic sweeps must check an entry. A lease can end at any time.
 #[inline]
 fn sweep_deadline<V>(node: NodeRef<'_, V>) -> Tick {
-    if is_leased(node) { Tick::STALE } else { node.expires() }
+    match node.expires() {
+        _ if is_leased(node) => Tick::STALE,
+        // A stale value is kept until its original expiry.
+        Tick::STALE => node.filled_at(),
+        expires => expires,
+    }
 }
 
 /// Adds a sample to a moving average of how often something happens.

@@ -290,8 +290,8 @@ fn seconds(seconds: f64) -> Duration {
 /// library publishes it again later.
 ///
 /// A wait for zero peers marks the record as urgent. The wait that the caller starts next would
-/// otherwise send every receiver a request for its acknowledgement. If the queue is full, dropping the wait still
-/// publishes, if necessary for the whole namespace.
+/// otherwise send every receiver a request for its acknowledgement. If the queue is full, dropping
+/// the wait still publishes, if necessary for the whole namespace.
 fn publish<K: AsRef<[u8]> + Send>(
     invalidation: Invalidate<'_, K>,
     is_in_doubt: bool,

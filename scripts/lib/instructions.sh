@@ -7,8 +7,8 @@
 
 repetitions=10000
 
-# count_instructions OPTION LABEL LIMIT FUNCTION SCENARIO...: prints the instructions of FUNCTION for
-# each repetition, and fails above LIMIT. OPTION is the script's argument: none, or --profile.
+# count_instructions OPTION LABEL LIMIT FUNCTION SCENARIO...: prints the instructions of FUNCTION
+# for each repetition, and fails above LIMIT. OPTION is the script's argument: none, or --profile.
 count_instructions() {
   local option=$1 label=$2 limit=$3 function=$4 simulator=${WEFT_SIM:-target/debug/weft-sim} each
   [[ -z $option || $option == --profile ]] || { sed -n '2,6s/^# \{0,1\}//p' "$0" >&2; exit 2; }

@@ -160,8 +160,9 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// value only frees memory, as for a struct of strings and numbers, or an `Arc` of one.
     ///
     /// The value's `Drop` then runs within a later call that stores any key, or on the housekeeping
-    /// thread. If it waits for a lock that the caller holds, that call deadlocks. A cache with a
-    /// [removal listener](Self::on_removal) still drops its values on `weft-drops`.
+    /// thread, and must not block. It could deadlock that call, or delay the sweeps, load timeouts
+    /// and repeated invalidations of every cache. A panic in it is caught and counted. A cache with
+    /// a [removal listener](Self::on_removal) still drops its values on `weft-drops`.
     ///
     /// # Examples
     ///
@@ -211,8 +212,9 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// read rarely. Off by default.
     ///
     /// Unlike [`time_to_live_grows`](Self::time_to_live_grows), this remembers a key's time to live
-    /// when its value is reloaded. The cache tracks up to 65,536 keys in a table of at most 1 MiB.
-    /// Entries with [their own time to live](crate::EntryOptions::ttl) do not adapt.
+    /// when its value is reloaded. The history is in a table of at most 1 MiB and 65,536 keys, and
+    /// a key that finds no slot there keeps its initial time to live. Entries with
+    /// [their own time to live](crate::EntryOptions::ttl) do not adapt.
     ///
     /// Replaces an earlier [`hot_ttl`](Self::hot_ttl). Cannot be combined with
     /// [`time_to_idle`](Self::time_to_idle) or `time_to_live_grows`.

@@ -129,7 +129,8 @@ use crate::types::{Figure, Rules};
 /// `weft-drops`. A value's `Drop` implementation may therefore block, take locks, panic or use
 /// caches. Values still queued when the process exits are never dropped. Plain memory (`String`,
 /// `Vec<u8>`, and these or slices inside a `Box` or `Arc`) is freed by the writing thread instead,
-/// which is faster. [`drop_inline`](super::CacheBuilder::drop_inline) does the same for other types.
+/// which is faster. [`drop_inline`](super::CacheBuilder::drop_inline) does the same for other
+/// types.
 ///
 /// If the drop backlog exceeds both 65,536 values and the cache's capacity, the cache temporarily
 /// stops storing values. A cache with a maximum weight also stops if more than 4,096 queued values

@@ -108,7 +108,8 @@ pub(crate) struct Options {
     /// Write an SVG chart for each scenario to this directory.
     #[arg(long, value_name = "DIR")]
     plot: Option<PathBuf>,
-    /// Finish in about a minute, with too few rounds and keys to draw conclusions or reject the run.
+    /// Finish in about a minute, with too few rounds and keys to draw conclusions or reject the
+    /// run.
     #[arg(long)]
     quick: bool,
 }

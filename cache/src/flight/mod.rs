@@ -115,7 +115,8 @@ impl<E> From<Recursive> for LoadFailure<E> {
 struct Flight<V: Send + Sync + 'static> {
     hash: KeyHash,
     key: Arc<[u8]>,
-    /// Callers with a different error type could not receive the error, so they run a separate load.
+    /// Callers with a different error type could not receive the error, so they run a separate
+    /// load.
     error_type: TypeId,
     load: WeakShare<V>,
     terms: Terms<V>,

@@ -21,8 +21,8 @@ pub(crate) const SLOTS: usize = 7;
 /// The value at which an access mark saturates.
 pub(crate) const MARK_MAX: u32 = 3;
 const MARK_BITS: usize = 2;
-/// The bits below the address in a slot. On Rust's 64-bit platforms, user-space addresses fit in the
-/// other 48 unless a process explicitly opts in to a larger address space.
+/// The bits below the address in a slot. On Rust's 64-bit platforms, user-space addresses fit in
+/// the other 48 unless a process explicitly opts in to a larger address space.
 const FINGERPRINT_BITS: u32 = u16::BITS;
 /// The bits of an address that alignment leaves zero. They hold the number of its slot.
 const SLOT_MASK: usize = SLOTS.next_power_of_two() - 1;
@@ -121,8 +121,9 @@ impl<V> Bucket<V> {
 
     /// Returns one of the nodes that have this fingerprint, and its slot.
     ///
-    /// In a sparse table, nearly every entry is in the first slot. Otherwise the slot is random, and
-    /// a loop that stopped there would be mispredicted, so the others are searched without a branch.
+    /// In a sparse table, nearly every entry is in the first slot. Otherwise the slot is random,
+    /// and a loop that stopped there would be mispredicted, so the others are searched without a
+    /// branch.
     #[inline]
     pub(crate) fn any_matching<'g>(
         &self,

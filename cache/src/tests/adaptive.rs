@@ -88,10 +88,15 @@ fn dynamic_ttl_shrinks_again_from_the_maximum() {
 #[test]
 fn sweep_follows_an_expiry_that_a_hit_has_shortened() {
     let fixture = dynamic(|_| {});
-    assert_eq!(lifetimes(&fixture, COLD, 4, 3 * SECOND), [30, 25, 20, 15]);
     let (time, store) = &fixture;
+    for _ in 0..4 {
+        time.advance(3 * SECOND, store);
+        (0..600).for_each(|key| read(store, key));
+    }
     time.advance(13 * SECOND, store);
-    assert!(store.is_empty(), "the entry outlived its 15 s by more than a sweep");
+    // Keys without a slot in the history keep their 30 s. The others had 15 s.
+    let live = (0..600).filter(|&key| lifetime(store, key).is_some()).count();
+    assert!(live < 100 && store.len() == live, "{} entries, of which {live} are live", store.len());
 }
 
 #[test]

@@ -237,6 +237,20 @@ fn sweep_visits_only_the_entries_that_are_due() {
 }
 
 #[test]
+fn sweep_leaves_stale_values_alone_until_they_expire() {
+    let (time, store) = store(|settings| {
+        (settings.capacity, settings.ttl) = (100_000, Some(100 * SECOND));
+        settings.keeps_stale = true;
+    });
+    (0..80_000).for_each(|number| store.put(hash_of(number), b"k", ()));
+    store.soften_all();
+    assert!(busy_calls(&time, &store, SECOND) > 0);
+    assert_eq!((busy_calls(&time, &store, 90 * SECOND), store.is_empty()), (0, false));
+    time.advance(16 * SECOND, &store);
+    assert!(store.is_empty());
+}
+
+#[test]
 fn sweep_follows_an_expiry_that_hits_have_extended() {
     let (time, store) = store(|settings| settings.idle = Some(8 * SECOND));
     store.put(hash_of(1), b"k", ());
