@@ -57,7 +57,9 @@ export WEFT=${WEFT_BINARY:-${CARGO_TARGET_DIR:-target}/release/weft}"""
 BENCHMARKS = {
     "service": Benchmark(f"scripts/bench-cache.sh --only {','.join(SERVICE_SCENARIOS)} {JSON}"),
     "miss-cost": Benchmark(
-        "scripts/miss-cost.sh", ("cargo", "valgrind"), "scripts/test-simulator.sh scripted"
+        "scripts/miss-cost.sh",
+        ("cargo", "valgrind"),
+        setup="[[ -n ${WEFT_SIM:-} ]] || scripts/test-simulator.sh scripted",
     ),
     "packets": Benchmark("cargo test -p weft-proto --lib -- --nocapture costs_of", ("cargo",)),
     "cache": Benchmark(
