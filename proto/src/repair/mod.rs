@@ -218,8 +218,9 @@ impl Repair {
     }
 
     fn reorder_window(&self, peer: PeerId) -> Duration {
-        // With the random extension in `want`, the delay stays within the maximum.
-        (self.round_trip(peer) * 2).clamp(REORDER_MIN, REORDER_MAX * 2 / 3)
+        // The delay stays within the maximum after the random extension in `want`, even on a clock
+        // that is being slewed.
+        (self.round_trip(peer) * 2).clamp(REORDER_MIN, REORDER_MAX / 2)
     }
 
     /// Returns the smoothed round-trip time to a peer, or zero before the first sample.

@@ -107,7 +107,10 @@ fn reorder_window_grows_with_rtt_and_jitter() {
     repair.gaps.clear();
     repair.want(origin(), Some(PeerId(3)), at(0), 99);
     let longest = repair.poll_timeout().unwrap().saturating_since(at(0));
-    assert!(longest > REORDER_MAX * 9 / 10 && longest <= REORDER_MAX, "{longest:?}");
+    assert_eq!(longest, Duration::from_micros(7_475), "the window is capped");
+    // A clock that is being slewed runs up to a tenth slower.
+    let repair_delay = crate::limits::BEACON_DELAYS[0] + longest;
+    assert!(repair_delay / 9 * 10 <= Duration::from_millis(25), "{repair_delay:?}");
 }
 
 #[test]
