@@ -504,12 +504,8 @@ class Scenario:
 
 
 SCENARIOS = {
-    "get": Scenario(
-        ["GET/s, pipelined"], partial(reads, requests=1_000_000, pipeline=PIPELINE)
-    ),
-    "set": Scenario(
-        ["SET/s, pipelined"], partial(writes, requests=1_000_000, pipeline=PIPELINE)
-    ),
+    "get": Scenario(["GET/s, pipelined"], partial(reads, requests=1_000_000, pipeline=PIPELINE)),
+    "set": Scenario(["SET/s, pipelined"], partial(writes, requests=1_000_000, pipeline=PIPELINE)),
     "set-replicated": Scenario(
         ["SET/s, pipelined, four replicas"],
         partial(writes, requests=500_000, pipeline=PIPELINE),
