@@ -11,9 +11,8 @@ use crate::strong::bug_name;
 
 /// Number of seeds within which each bug of meshes or causal namespaces must be detected.
 const SEEDS: u64 = 32;
-/// Number of seeds within which each gateway bug must be detected. `fresh-early` needs a race that
-/// about one run in a thousand has.
-const REGION_SEEDS: u64 = 5_000;
+/// Number of seeds within which each gateway bug must be detected.
+const REGION_SEEDS: u64 = 1_000;
 /// Number of seeds within which each of [`STRONG_BUGS`] must be detected.
 const STRONG_SEEDS: u64 = 200;
 /// Number of seeds for `replaces-lapsed`, which needs a snapshot, a partition and a fast clock.
@@ -43,7 +42,7 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("seen-united", 5),
     ("position-early", 21),
     ("missing-ignored", 11),
-    ("fresh-early", 1_682),
+    ("fresh-early", 166),
     ("hasty", 258),
     ("transit-refused", 85),
     ("ignores-receipts", 5),
