@@ -1,4 +1,4 @@
-//! What happens to a removed value: notifications for listeners, and where it may be dropped.
+//! Notifications for removal listeners, and the value types that need the drop thread.
 
 use std::any::TypeId;
 use std::mem::needs_drop;

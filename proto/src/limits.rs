@@ -159,8 +159,8 @@ pub const ACK_DELAY: Duration = Duration::from_millis(100);
 
 /// Delays after which an idle sender repeats its head, so that receivers detect tail loss.
 ///
-/// The first is the longest that, with [`REORDER_MAX`], repairs a loss within two round trips and
-/// 25 ms.
+/// The first, plus the wait for reordered packets, must stay within 25 ms: the time allowed for
+/// repairing a loss, besides two round trips.
 pub const BEACON_DELAYS: [Duration; 3] =
     [Duration::from_millis(15), Duration::from_millis(35), Duration::from_millis(125)];
 

@@ -5,7 +5,7 @@
 //! medians over rounds. Weft runs twice, as a check of the method.
 //!
 //! The speed of a small cache depends on where it happens to lie in memory, by several percent.
-//! Small caches are therefore built anew for each round.
+//! Small caches are therefore rebuilt in each round.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

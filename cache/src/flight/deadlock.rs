@@ -37,7 +37,7 @@ impl LoadId {
         Self(NEXT.fetch_add(1, AcqRel))
     }
 
-    /// Polls `load`, marking it as the current load meanwhile. Returns `None` if it panics.
+    /// Polls `load` as this thread's current load. Returns `None` if it panics.
     pub(super) fn poll<F: Future>(
         self,
         load: Pin<&mut F>,

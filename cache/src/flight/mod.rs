@@ -59,7 +59,7 @@ struct Output<V: Send + Sync + 'static> {
     validity: Validity,
 }
 
-/// What decides which waiters may use a loaded value.
+/// The conditions under which a waiter may use a loaded value.
 #[derive(Clone, Copy)]
 struct Validity {
     is_overtaken: bool,

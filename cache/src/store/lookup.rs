@@ -32,7 +32,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         read: impl FnOnce(Entry<'_, V>) -> R,
     ) -> Option<R> {
-        // In a large or sparse table the bucket is rarely in the CPU cache, so pin meanwhile.
+        // In a large or sparse table the bucket is rarely in the CPU cache, so fetch it early.
         let home = self.primary_bucket(hash);
         prefetch(home);
         let guard = pin();
