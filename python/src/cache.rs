@@ -91,6 +91,10 @@ impl Store {
 
     /// Switches to the table in `peer`. Each previous one is empty, and its shell is leaked.
     fn attach(&self, peer: &Handle) -> PyResult<()> {
+        // Another thread may have closed `peer`, and attached its successor.
+        if self.table.get().is_some() && !peer.mesh().is_running() {
+            return Ok(());
+        }
         let table = without_signals(|| self.build(peer.mesh())).map_err(|error| {
             PyValueError::new_err(format!("cannot create the cache {:?}: {error}", self.name))
         })?;

@@ -68,7 +68,7 @@ impl Function {
     ) -> PyResult<Bound<'py, PyAny>> {
         let Some(instance) = instance else { return Ok(slf.into_any()) };
         let (py, method) = (slf.py(), Method { function: slf.unbind(), instance });
-        callback::allocate(py, || Bound::new(py, method)).map(Bound::into_any)
+        Bound::new(py, method).map(Bound::into_any)
     }
 }
 

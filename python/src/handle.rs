@@ -10,7 +10,7 @@ use weft::Mesh;
 
 use crate::peer::{Peer, Plan, lock};
 use crate::pending::Pending;
-use crate::raw::{callback, without_signals};
+use crate::raw::without_signals;
 use crate::{MeshError, joining, process};
 
 /// The peer, as Python sees it.
@@ -87,12 +87,12 @@ impl Handle {
         self.peer.publish_entry();
     }
 
-    fn other_meshes<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        callback::allocate(py, || self.peer.other_meshes().into_pyobject(py))
+    fn other_meshes(&self) -> Vec<(String, i32)> {
+        self.peer.other_meshes()
     }
 
-    fn unlisted_meshes<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        callback::allocate(py, || self.peer.unlisted_meshes().into_pyobject(py))
+    fn unlisted_meshes(&self) -> Vec<(String, i32)> {
+        self.peer.unlisted_meshes()
     }
 
     /// Starts the slow part of `leave` in the background, and returns whether it has ended.

@@ -69,7 +69,7 @@ impl Template {
         let py = named.py();
         let call = Call { receiver: None, args: &PyTuple::empty(py), kwargs: Some(named) };
         self.with_text(call, |text, variant| {
-            callback::allocate(py, || (PyString::from_bytes(py, text)?, variant).into_pyobject(py))
+            (PyString::from_bytes(py, text)?, variant).into_pyobject(py)
         })
     }
 }

@@ -119,5 +119,5 @@ def run(command, **options):
     result = subprocess.run(
         command, check=False, text=True, capture_output=True, timeout=3 * TIMEOUT_S, **options
     )
-    assert result.returncode == 0, result.stdout + result.stderr
+    assert result.returncode == 0, f"status {result.returncode}: {result.stdout}{result.stderr}"
     return result

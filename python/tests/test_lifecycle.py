@@ -76,9 +76,17 @@ for _ in range(20):
 
 @pytest.mark.parametrize("attempt", range(5))
 def test_exit_during_loads_and_finalizers_is_clean(attempt):
+    # Before 3.14, CPython itself can crash at exit if a daemon thread has asked for the GIL. There,
+    # threads switch only where they wait, which includes every loader and destructor.
     result = script(f"""
+import time
+if sys.version_info < (3, 14):
+    sys.setswitchinterval(1000)
 class Value:
-    def __del__(self, get=cache.get):
+    def __init__(self):
+        time.sleep(0.0001)
+    def __del__(self, get=cache.get, sleep=time.sleep):
+        sleep(0.0001)
         get("key")
 busy = threading.Barrier(4)
 def churn():
@@ -126,6 +134,43 @@ threading.Thread(target=lambda: {call}, daemon=True).start()
 entered.wait()
 """)
     assert "panicked" not in result.stderr
+
+
+def test_exit_while_a_native_call_collects_garbage_is_clean():
+    result = script("""
+import gc, time
+assert weft.ready()
+cache.get_or_load("key", int)
+entered, exiting = threading.Event(), threading.Event()
+atexit.register(exiting.set)
+def pause(*_):
+    if getattr(sys._getframe().f_back, "f_code", None) is churn.__code__:
+        entered.set(), exiting.wait()
+        for _ in range(20):
+            time.sleep(0.001)
+def churn(reserve=cache._table.store.reserve, kept=[]):
+    gc.callbacks.append(pause), gc.set_threshold(1)
+    while len(kept) < 1000:
+        kept.append(reserve("key"))
+class Last:
+    __del__ = lambda self, sleep=time.sleep: sleep(0.05)
+sys.modules["last"] = Last()
+weft.close()
+threading.Thread(target=churn, daemon=True).start()
+entered.wait()
+""")
+    assert result.stderr == ""
+
+
+def test_thread_that_still_has_a_closed_peer_leaves_its_successor_alone(new_cache):
+    cache = new_cache()
+    assert weft.ready()
+    closed = weft._native.running_peer()
+    weft.close()
+    cache.get_or_load("key", int)
+    cache._table.attach(closed)
+    assert cache.get("key") == 0
+    cache.invalidate("key")
 
 
 def test_signals_reach_only_the_threads_of_the_application():

@@ -4,6 +4,7 @@ Nothing here takes a lock, so destructors, signal handlers and forks cannot dead
 """
 
 import atexit
+import gc
 import logging
 import os
 import sys
@@ -24,6 +25,8 @@ logger = logging.getLogger("weft_mesh")
 _TIMEOUT_DEFAULT_S = 15.0
 # The interval between attempts to start a peer.
 _RETRY_INTERVAL_S = 5.0
+# How long an exit waits for the destructors of a garbage collection in another thread.
+_COLLECTION_WAIT_S = 3.0
 _TURNED_OFF = "caching is turned off by WEFT_CACHING or `configure`"
 
 
@@ -345,3 +348,23 @@ def _register_exit_hooks() -> None:
 def _exit(**_: object) -> None:
     _app.exiting_pid = os.getpid()
     close()
+
+
+@atexit.register
+def _end_collections() -> None:
+    """Keeps the exit from ending a daemon thread in a collection that a native call has started.
+
+    That would abort the process. From Python 3.12, only Python code starts collections.
+    """
+    if sys.version_info < (3, 12):
+        gc.set_threshold(0)
+        deadline = monotonic() + _COLLECTION_WAIT_S
+        while not _collect() and monotonic() < deadline:
+            _native.sleep(0.001)
+
+
+def _collect() -> bool:
+    """Collects the youngest objects, or returns False if another thread is collecting."""
+    before = gc.get_stats()[0]
+    gc.collect(0)
+    return gc.get_stats()[0] != before

@@ -66,18 +66,6 @@ pub(crate) fn release(object: Bound<'_, PyAny>) {
     }
 }
 
-/// Creates a container. Before 3.12, that could start a garbage collection, which runs destructors.
-pub(crate) fn allocate<R>(_: Python<'_>, create: impl FnOnce() -> R) -> R {
-    // SAFETY: the thread has the GIL.
-    let was_enabled = unsafe { ffi::PyGC_Disable() } != 0;
-    let created = create();
-    if was_enabled {
-        // SAFETY: as above.
-        unsafe { ffi::PyGC_Enable() };
-    }
-    created
-}
-
 #[inline(always)]
 fn guarded<R>(run: impl FnOnce() -> R) -> R {
     let guard = ParkOnUnwind;
