@@ -45,11 +45,16 @@ pub fn pin() -> Guard {
     })
 }
 
+/// See [`Guard::thread`].
+pub const fn thread_index() -> usize {
+    usize::MAX
+}
+
 impl Guard {
     /// Returns an index that selects a shared counter stripe, because an unshared increment takes
     /// two steps under the scheduler.
     pub const fn thread(&self) -> usize {
-        usize::MAX
+        thread_index()
     }
 
     pub fn defer<R>(&self, run: impl FnOnce() -> R + Send + 'static) {

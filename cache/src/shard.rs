@@ -332,6 +332,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         self.find(context, home, hash, key).map(|(_, node)| node)
     }
 
+    #[inline(always)]
     fn find<'g>(
         &self,
         context: &WriteContext<'g, V>,

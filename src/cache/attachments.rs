@@ -14,49 +14,47 @@ use crate::publish::EntryOptions;
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
     /// Calls `store` with the ticket and metadata of a loaded value whose predecessor had the tags
     /// `kept`. `options` is `None` if the call has no way to pass any.
-    #[inline]
+    #[inline(always)]
     pub(super) fn with_load_meta<R>(
         &self,
         (options, kept): (Option<&EntryOptions>, &[u32]),
-        (ticket, hash): (Ticket, KeyHash),
+        (mut ticket, hash): (Ticket, KeyHash),
         store: impl FnOnce(Ticket, EntryMeta<'_>) -> R,
     ) -> R {
-        let (could_attach, none) = (options.is_some(), EntryOptions::new());
-        let options = options.unwrap_or(&none);
-        let lease = |name: &[u8]| self.store.lease_tag(name, ticket);
-        options.with_meta(&self.publisher, lease, |meta| {
-            if options.has_tags() {
-                self.store.note_usage(Usage::LoadsAttach);
-                self.store.note_usage(Usage::WritesOmit);
-            } else if !options.states_tags() {
-                let ticket = self.store.ticket_for_load(ticket, (hash, kept), could_attach);
-                return store(ticket, EntryMeta { tags: kept, ..meta });
-            }
-            store(ticket, meta)
-        })
+        let could_attach = options.is_some();
+        let options = options.unwrap_or(EntryOptions::NONE);
+        let lease = move |name: &[u8]| self.store.lease_tag(name, ticket);
+        let mut tags = None;
+        let mut meta = options.meta(&mut tags, &self.publisher, lease);
+        if options.has_tags() {
+            self.store.note_usage(Usage::LoadsAttach);
+            self.store.note_usage(Usage::WritesOmit);
+        } else if !options.states_tags() {
+            ticket = self.store.ticket_for_load(ticket, (hash, kept), could_attach);
+            meta.tags = kept;
+        }
+        store(ticket, meta)
     }
 
     /// Calls `store` with the ticket and metadata of a written value.
-    #[inline]
+    #[inline(always)]
     pub(super) fn with_write_meta<R>(
         &self,
         (options, kept): (&EntryOptions, &[u32]),
-        (ticket, hashes): (Ticket, impl Iterator<Item = KeyHash>),
+        (mut ticket, hashes): (Ticket, impl Iterator<Item = KeyHash>),
         store: impl FnOnce(Ticket, EntryMeta<'_>) -> R,
     ) -> R {
-        let lease = |name: &[u8]| self.store.lease_tag(name, ticket);
-        options.with_meta(&self.publisher, lease, |meta| {
-            if options.has_tags() {
-                self.store.note_usage(Usage::WritesAttach);
-            }
-            if options.states_tags() || StalenessBug::StripsAttachments.is_injected() {
-                return store(ticket, meta);
-            }
-            store(
-                self.store.ticket_for_write(ticket, hashes, kept),
-                EntryMeta { tags: kept, ..meta },
-            )
-        })
+        let lease = move |name: &[u8]| self.store.lease_tag(name, ticket);
+        let mut tags = None;
+        let mut meta = options.meta(&mut tags, &self.publisher, lease);
+        if options.has_tags() {
+            self.store.note_usage(Usage::WritesAttach);
+        }
+        if !options.states_tags() && !StalenessBug::StripsAttachments.is_injected() {
+            ticket = self.store.ticket_for_write(ticket, hashes, kept);
+            meta.tags = kept;
+        }
+        store(ticket, meta)
     }
 
     pub(super) fn warn_of_unreached_values(&self) {

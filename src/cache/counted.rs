@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use crossbeam::utils::CachePadded;
-use weft_cache::sync::pin;
+use weft_cache::sync::thread_index;
 
 use super::Shared;
 use crate::registry::AnyCache as _;
@@ -41,7 +41,7 @@ impl<V: Clone + Send + Sync + 'static> Handles<V> {
     /// Returns a handle for an operation that begins on this thread.
     #[inline]
     pub(super) fn for_operation(&self) -> OperationHandle<V> {
-        let cell = &self.by_thread[pin().thread() % THREAD_HANDLES];
+        let cell = &self.by_thread[thread_index() % THREAD_HANDLES];
         cell.get().cloned().unwrap_or_else(|| self.initialize(cell))
     }
 

@@ -309,7 +309,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// only [`commit`](Self::commit) waits for the other peers.
     #[inline]
     pub fn insert(self, value: V) -> Written {
-        self.insert_with_options(value, &EntryOptions::new())
+        self.insert_with_options(value, EntryOptions::NONE)
     }
 
     /// Like [`insert`](Self::insert), with a time to live, tags or leases for the entry.

@@ -57,6 +57,9 @@ pub struct EntryOptions {
 }
 
 impl EntryOptions {
+    /// The default options, which need not be built and dropped for each value.
+    pub(crate) const NONE: &Self = &Self::new();
+
     /// Creates options with no tags and the cache's default time to live.
     pub const fn new() -> Self {
         Self { ttl: None, tags: Vec::new(), bad_tag: None, is_exhaustive: false }
@@ -156,22 +159,32 @@ impl EntryOptions {
         self
     }
 
-    /// Calls `store` with the options converted for the table. `lease` returns the tag of a lease,
-    /// or `None` if it is not active.
-    pub(crate) fn with_meta<R>(
+    /// Converts the options for the table, and keeps any tags in `hashes`. `lease` returns the tag
+    /// of a lease, or `None` if it is not active.
+    #[inline(always)]
+    pub(crate) fn meta<'a>(
         &self,
+        hashes: &'a mut Option<[u32; TAG_HASHES_MAX]>,
         publisher: &Publisher,
         lease: impl Fn(&[u8]) -> Option<u32>,
-        store: impl FnOnce(EntryMeta<'_>) -> R,
-    ) -> R {
-        let Self { ttl, tags, bad_tag, .. } = self;
-        if tags.is_empty() {
-            return store(EntryMeta { ttl: *ttl, tags: &[], refused: None });
-        }
-        let mut refused = bad_tag.map(|len| NotStored::TagLength { len });
-        let mut hashes = [0; TAG_HASHES_MAX];
-        let count = tags.len().min(TAG_HASHES_MAX);
-        for (slot, tag) in hashes.iter_mut().zip(tags) {
+    ) -> EntryMeta<'a> {
+        let (tags, refused) = if self.tags.is_empty() {
+            (&[][..], None)
+        } else {
+            self.hash_tags(hashes.insert([0; TAG_HASHES_MAX]), publisher, &lease)
+        };
+        EntryMeta { ttl: self.ttl, tags, refused }
+    }
+
+    /// Returns the part of `hashes` that it has filled, and any reason to refuse the value.
+    fn hash_tags<'a>(
+        &self,
+        hashes: &'a mut [u32; TAG_HASHES_MAX],
+        publisher: &Publisher,
+        lease: &dyn Fn(&[u8]) -> Option<u32>,
+    ) -> (&'a [u32], Option<NotStored>) {
+        let mut refused = self.bad_tag.map(|len| NotStored::TagLength { len });
+        for (slot, tag) in hashes.iter_mut().zip(&self.tags) {
             *slot = match tag {
                 Tag::Named(tag) => publisher.tag(tag),
                 Tag::Key(key) => publisher.dependents(publisher.hash(key)),
@@ -181,6 +194,6 @@ impl EntryOptions {
                 }),
             };
         }
-        store(EntryMeta { ttl: *ttl, tags: &hashes[..count], refused })
+        (&hashes[..self.tags.len().min(TAG_HASHES_MAX)], refused)
     }
 }

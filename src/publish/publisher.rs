@@ -131,6 +131,7 @@ impl Publisher {
 
     /// Like [`try_reserve`](Self::try_reserve), for a write of `keys` keys. Can also fail with
     /// [`PublishError::TooManyWrites`].
+    #[inline]
     pub(crate) fn try_begin(&self, keys: usize) -> Result<Option<WriteSlot>, PublishError> {
         let Some(queue) = self.queue() else { return Ok(None) };
         Ok(Some(queue.try_begin(keys)?))

@@ -174,6 +174,7 @@ impl OwnedChangeGuard {
 }
 
 impl Drop for OwnedChangeGuard {
+    #[inline]
     fn drop(&mut self) {
         self.0.iter().for_each(|cache| cache.end_change());
     }

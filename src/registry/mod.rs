@@ -417,6 +417,7 @@ impl Registry {
     }
 
     /// Returns `true` once the peer has left the mesh or its event loop has failed.
+    #[inline]
     pub(super) fn is_stopped(&self) -> bool {
         self.stopped.load(Relaxed)
     }

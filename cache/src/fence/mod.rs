@@ -439,7 +439,7 @@ impl Fence {
 
     /// Returns `true` if a tag, prefix or pattern that covers a load's entry was invalidated after
     /// `ticket` was taken.
-    #[inline]
+    #[inline(always)]
     pub(super) fn covers(&self, key: &[u8], tags: &[u32], ticket: Ticket) -> bool {
         self.tag_bucket_since(tags, ticket.seq)
             || (self.latest_prefix.load(Acquire) > ticket.seq

@@ -42,7 +42,7 @@ impl<V: Send + Sync + 'static> FreeLists<V> {
 
     /// Frees one node, if any is ready. Never waits: if another thread is using the list of
     /// `thread`, the node is left for a later call.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn free_one(&self, thread: usize, garbage: &Garbage<V>) {
         let Ok(mut list) = self.0[thread % LISTS].try_lock() else { return };
         let node = list.pop(garbage);

@@ -95,7 +95,7 @@ impl<V> OwnedNode<V> {
     /// # Panics
     /// Panics if the key has 128 KiB or more, or there are 128 tags or more. Callers enforce lower
     /// limits.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn new(header: Header, tags: &[u32], key: &[u8], value: V) -> Self {
         let fits = key.len() <= KEY_LEN_MASK as usize && tags.len() <= TAG_COUNT_MASK as usize;
         assert!(fits, "key or tags too long");

@@ -48,7 +48,7 @@ use crate::shard::{Shard, WriteContext, buckets_for};
 use crate::stats::{CacheStats, LoadCounters};
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
-use crate::sync::{Guard, Home, INTERLEAVED, Mutex, MutexGuard, PoisonError, pin};
+use crate::sync::{Guard, Home, INTERLEAVED, Mutex, MutexGuard, PoisonError, pin, thread_index};
 use attached_keys::AttachedKeys;
 use group::GroupSeqLock;
 use ownership::Incoming;
@@ -175,6 +175,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     ///
     /// # Errors
     /// Returns [`NotStored`] if the value was not stored. The key is still invalidated.
+    #[inline(always)]
     pub fn write(
         &self,
         ticket: Ticket,
@@ -318,6 +319,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     ///
     /// # Errors
     /// Returns [`NotStored`] if the value was rejected. The cache is unchanged.
+    #[inline(always)]
     pub fn fill(
         &self,
         ticket: Ticket,
@@ -335,6 +337,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Stores a value unless it is fenced out. `is_overtaken` is called under the shard's lock, and
     /// returns whether the key was invalidated.
+    #[inline(always)]
     fn fill_unless(
         &self,
         ticket: Ticket,
@@ -526,7 +529,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         if is_exact { self.clock.nanos() } else { self.clock.now_for(Tick::NEVER).nanos() }
     }
 
-    #[inline]
+    #[inline(always)]
     fn new_node(
         &self,
         hash: KeyHash,
@@ -554,12 +557,31 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     #[inline]
     fn policy_of(&self, key: &[u8]) -> KeyPolicy {
-        self.settings.policy_of.as_ref().map(|policy_of| policy_of(key)).unwrap_or_default()
+        self.settings.policy_of.as_ref().map_or_else(KeyPolicy::default, |policy_of| policy_of(key))
     }
 
     /// Returns the expiry of an entry stored now, and the latest time to which hits may extend it.
-    #[inline]
+    #[inline(always)]
     fn compute_expiry(
+        &self,
+        hash: KeyHash,
+        ticket: Ticket,
+        (own_ttl, is_leased): (Option<Duration>, bool),
+        policy: &KeyPolicy,
+    ) -> (Tick, Tick) {
+        let has_ttl = own_ttl.is_some() || policy.ttl.is_some() || self.settings.ttl.is_some();
+        let has_rule =
+            self.policies.idle(policy.number) != 0 || self.adaptive_for(policy.number).is_some();
+        if has_ttl || is_leased || has_rule {
+            self.expiry_from_now(hash, ticket, (own_ttl, is_leased), policy)
+        } else {
+            (Tick::NEVER, Tick::NEVER)
+        }
+    }
+
+    /// Continues [`compute_expiry`](Self::compute_expiry) for an entry that expires.
+    #[inline(never)]
+    fn expiry_from_now(
         &self,
         hash: KeyHash,
         ticket: Ticket,
@@ -570,9 +592,6 @@ impl<V: Send + Sync + 'static> Store<V> {
         let ttl = configured.or_else(|| is_leased.then_some(Duration::MAX));
         let idle = self.policies.idle(policy.number);
         let adaptive = self.adaptive_for(policy.number);
-        if ttl.is_none() && idle == 0 && adaptive.is_none() {
-            return (Tick::NEVER, Tick::NEVER);
-        }
         let now = Duration::from_nanos(self.clock.nanos());
         let after = |time: Duration| Tick(ticks(now.saturating_add(time)).min(u32::MAX - 1));
         let jitter = policy.jitter.unwrap_or(self.settings.jitter);
@@ -610,7 +629,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     /// Validates the metadata and returns the value's weight.
-    #[inline]
+    #[inline(always)]
     fn validate(
         &self,
         key: &[u8],
@@ -633,16 +652,16 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     /// Does the part of an insertion that needs no shard to be locked.
-    #[inline]
+    #[inline(always)]
     fn finish_insertion(&self, hash: KeyHash) {
-        let thread = pin().thread();
+        let thread = thread_index();
         self.free_lists.free_one(thread, &self.garbage);
         if self.settings.weigher.is_some() {
             // One heavy entry can evict many light ones. If that surplus did not shrink, later
             // insertions would replace its nodes with heavy ones.
             self.free_lists.free_one(thread, &self.garbage);
+            self.enforce_weight(self.shard_of(hash));
         }
-        self.enforce_weight(self.shard_of(hash));
         self.reclaim_if_due();
     }
 
@@ -667,17 +686,21 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Runs `change` on the locked shard of `hash`, passing the index of its primary bucket.
     /// Anything that `change` returns is dropped after unlocking.
-    #[inline]
+    #[inline(always)]
     fn with_shard_of<R>(
         &self,
         hash: KeyHash,
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>, usize) -> R,
     ) -> R {
         let home = self.home_bucket(hash);
-        self.with_shard(self.shard_of(hash), |shard, context| change(shard, context, home))
+        self.with_shard(
+            self.shard_of(hash),
+            #[inline(always)]
+            |shard, context| change(shard, context, home),
+        )
     }
 
-    #[inline]
+    #[inline(always)]
     fn with_shard<R>(
         &self,
         index: usize,

@@ -71,6 +71,7 @@ pub(super) fn reset_queued_stores() {
 }
 
 /// Runs application code, catching and counting any panic.
+#[inline]
 pub fn quietly(run: impl FnOnce()) {
     if contain(run).is_err() {
         PANICS.fetch_add(1, Relaxed);

@@ -221,6 +221,11 @@ impl CollectorLocks {
 }
 
 impl Slot {
+    #[inline]
+    pub(super) const fn index(&self) -> usize {
+        self.index
+    }
+
     /// Pins the calling thread, which must own this slot.
     #[inline]
     pub(super) fn pin(&'static self) -> Guard {

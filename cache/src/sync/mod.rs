@@ -72,6 +72,12 @@ pub fn pin() -> Guard {
     }
 }
 
+/// Returns [`Guard::thread`] without pinning.
+#[inline]
+pub fn thread_index() -> usize {
+    SLOT.get().map_or_else(|| pin_first().thread(), Slot::index)
+}
+
 /// Registers the calling thread and pins it.
 ///
 /// A thread that first reads from a thread-local destructor never releases its slot, which leaks a
