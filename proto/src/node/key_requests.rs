@@ -119,7 +119,7 @@ impl Node {
                 self.key_requests.merge(now.at, &name, Duration::from_secs(seconds.into()));
             }
             self.review_key_requests(now);
-            self.on_join_response(now, None);
+            self.on_join_response(now, from.origin.peer, None);
         }
         Ok(())
     }

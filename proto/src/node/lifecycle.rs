@@ -9,7 +9,7 @@
 //! peers starting together do not send a million announcements. The others discover the stream in
 //! the usual ways.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Node;
@@ -57,22 +57,23 @@ pub(super) enum Lifecycle {
 }
 
 /// The progress of joining.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Joining {
     /// When a live member was first seen.
     since: Option<Instant>,
     retry_at: Instant,
-    /// The number of sections received since the last request, apart from the end of a response.
-    received: u32,
-    /// What that end said: the number of other sections, and whether their sender is joining.
-    end: Option<(u32, bool)>,
+    /// The number of sections from each peer since the last request, apart from the end of a
+    /// response. Other members send the same kinds of section in response to digests.
+    received: BTreeMap<PeerId, u32>,
+    /// The sender of that end, its number of other sections, and whether it is joining.
+    end: Option<(PeerId, (u32, bool))>,
     /// The number of responses whose end has arrived.
     responses: u32,
 }
 
 impl Joining {
     const fn new(since: Option<Instant>, retry_at: Instant) -> Self {
-        Self { since, retry_at, received: 0, end: None, responses: 0 }
+        Self { since, retry_at, received: BTreeMap::new(), end: None, responses: 0 }
     }
 }
 
@@ -138,13 +139,18 @@ impl Node {
     }
 
     /// Counts a section of the response to a request for heads, whose `end` may overtake the rest.
-    pub(super) fn on_join_response(&mut self, now: Now, end: Option<(u32, bool)>) {
+    pub(super) fn on_join_response(&mut self, now: Now, from: PeerId, end: Option<(u32, bool)>) {
         let Some(joining) = self.lifecycle.joining() else { return };
-        let count = if end.is_some() { &mut joining.responses } else { &mut joining.received };
+        let count = if end.is_some() {
+            &mut joining.responses
+        } else {
+            joining.received.entry(from).or_default()
+        };
         *count = count.saturating_add(1);
-        joining.end = end.or(joining.end);
-        if let Some((expected, from_joiner)) = joining.end
-            && (joining.received >= expected || joining.responses >= JOIN_RESPONSES_MAX)
+        joining.end = end.map(|end| (from, end)).or(joining.end);
+        if let Some((sender, (expected, from_joiner))) = joining.end
+            && (joining.received.get(&sender).unwrap_or(&0) >= &expected
+                || joining.responses >= JOIN_RESPONSES_MAX)
         {
             self.finish_joining(now, from_joiner);
         }
@@ -210,7 +216,7 @@ impl Node {
     pub fn leave(&mut self, now: Now) {
         if self.lifecycle.is_staying() {
             self.close_batch(now);
-            let (deadline, joining) = (now.at + LEAVE_TIMEOUT, self.lifecycle.joining().copied());
+            let (deadline, joining) = (now.at + LEAVE_TIMEOUT, self.lifecycle.joining().cloned());
             self.lifecycle = Lifecycle::Leaving { deadline, joining };
             self.spread.restart_beacon(now.at);
             self.begin_handover();
@@ -233,7 +239,7 @@ impl Node {
             && !live.is_empty()
         {
             joining.retry_at = now.at + JOIN_RETRY_INTERVAL;
-            (joining.received, joining.end) = (0, None);
+            (joining.received, joining.end) = (BTreeMap::new(), None);
             let (before, rest) = live.split_at(self.rng.below(live.len()));
             let mut addrs = rest.iter().chain(before).filter_map(|&it| self.spread.addr_of(it));
             // A crashed predecessor can still be listed at this peer's address.

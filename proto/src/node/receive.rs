@@ -402,9 +402,13 @@ impl Node {
             self.control.all_heads(from.addr, &self.streams, extra_flags, start);
         }
         if flags & Heads::ALL != 0 {
-            self.on_join_response(now, Some((section.word, flags & Heads::FROM_JOINER != 0)));
+            self.on_join_response(
+                now,
+                from.origin.peer,
+                Some((section.word, flags & Heads::FROM_JOINER != 0)),
+            );
         } else if flags & Heads::CONTINUED != 0 {
-            self.on_join_response(now, None);
+            self.on_join_response(now, from.origin.peer, None);
         }
         Ok(())
     }

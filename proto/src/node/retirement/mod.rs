@@ -170,7 +170,7 @@ impl Node {
             Subject::Retired => self.on_retired(now, from, &entries)?,
             Subject::Forgotten => {}
         }
-        self.on_join_response(now, None);
+        self.on_join_response(now, from.origin.peer, None);
         Ok(())
     }
 

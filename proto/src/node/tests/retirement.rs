@@ -403,3 +403,16 @@ fn short_lived_joiners_flush_once_although_the_tables_are_full() {
     }
     assert_eq!(failures, []);
 }
+
+#[test]
+fn join_waits_for_its_own_response_whatever_other_members_send() {
+    let mut net = Net::new(1);
+    net.start(0, config(0, 1), &[addr(1)]);
+    let (now, [asked, other]) = (net.now(), [1, 2].map(crate::id::PeerId));
+    let node = net.node(0);
+    node.on_join_response(now, other, None);
+    node.on_join_response(now, asked, Some((1, false)));
+    assert!(!node.streams.joined(), "a section with markers is still missing");
+    node.on_join_response(now, asked, None);
+    assert!(node.streams.joined());
+}
