@@ -42,7 +42,6 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("seen-united", 5),
     ("position-early", 21),
     ("missing-ignored", 11),
-    ("fresh-early", 166),
     ("hasty", 258),
     ("transit-refused", 85),
     ("ignores-receipts", 5),
@@ -70,8 +69,9 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
     for bug in Plant::ALL.into_iter().filter(|bug| !bug.is_scripted()) {
         search(bug.name(), SEEDS, &|seed| campaign::play(seed, Some(bug)).findings.is_empty())?;
     }
-    // Random runs expose `unasked` too rarely, so `src/sim/regions/tests.rs` scripts it.
-    for (name, bug) in regions::PLANTS.into_iter().filter(|(_, bug)| !bug.unasked) {
+    // Random runs expose two bugs too rarely, so the tests in `src/sim/regions` script them.
+    let is_scripted = |bug: &regions::Planted| bug.unasked || bug.fresh_early;
+    for (name, bug) in regions::PLANTS.into_iter().filter(|(_, bug)| !is_scripted(bug)) {
         let passes = |seed| regions::play(seed, bug, regions::Size::Small).is_empty();
         search(name, REGION_SEEDS, &passes)?;
     }

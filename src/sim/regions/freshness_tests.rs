@@ -144,6 +144,30 @@ fn min_members_withholds_claims_of_gateways_that_know_no_other_peer() {
 }
 
 #[test]
+fn watermark_waits_for_the_backlog_of_a_resumed_link() {
+    let findings = |planted| {
+        let config = RegionConfig { planted, has_narrow_links: true, ..RegionConfig::default() };
+        let mut world = World::unlinked((1, 3), config);
+        world.run_with_queries(8 * SECOND);
+        world.links.clear();
+        for round in 0..20 {
+            let Region { sim, caches, .. } = &mut world.regions[FROM];
+            (0..50).for_each(|key| caches[APP.0].invalidate([round, key]).try_now().unwrap());
+            sim.wake(APP);
+            world.run_for(HEALED_TICK);
+        }
+        world.write_item(FROM, 0);
+        world.run_for(2 * SECOND);
+        world.run_with_queries(20 * SECOND);
+        assert_eq!(world.regions[TO].caches[APP.0].get(&ITEMS[0]), None);
+        world.findings
+    };
+    assert_eq!(findings(Planted::NONE), [""; 0]);
+    let found = findings(Planted { fresh_early: true, ..Planted::NONE });
+    assert!(found.iter().any(|finding| finding.contains("with watermark")), "{found:?}");
+}
+
+#[test]
 fn clock_far_ahead_does_not_stop_sets_deletes_or_clears() {
     for (ahead, by_link) in [(2 * DAY, true), (2 * DAY, false), (3_650 * DAY, false)] {
         let log_age = (!by_link).then_some(SECOND / 2);

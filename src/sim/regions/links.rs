@@ -64,7 +64,8 @@ impl World {
             return;
         };
         let names = ends.map(|(index, _)| self.regions[index].name.as_str());
-        let is_narrow = !self.is_healed && self.rng.chance(NARROW_RATE);
+        let is_narrow = self.regions[ends[0].0].config.has_narrow_links
+            || !self.is_healed && self.rng.chance(NARROW_RATE);
         let buffer_bytes = if is_narrow { NARROW_BUFFER_BYTES } else { usize::MAX };
         let remotes = [(one, names[1]), (other, names[0])]
             .map(|(gateway, remote)| gateway.connect(remote, &self.still, buffer_bytes));

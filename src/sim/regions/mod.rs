@@ -164,6 +164,8 @@ struct RegionConfig {
     few_seeds: bool,
     /// See [`GatewayBuilder::min_members`](crate::GatewayBuilder::min_members).
     min_members: usize,
+    /// Whether the links to other regions are narrow even without faults.
+    has_narrow_links: bool,
     listed: Listed,
     /// Injected into gateways, in addition to `planted`.
     bugs: Bugs,
