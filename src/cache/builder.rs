@@ -159,10 +159,9 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// which makes overwrites and evictions slower than for a `String`. Enable this if dropping a
     /// value only frees memory, as for a struct of strings and numbers, or an `Arc` of one.
     ///
-    /// The value's `Drop` then runs within a later call that stores any key, or on the housekeeping
-    /// thread, and must not block. It could deadlock that call, or delay the sweeps, load timeouts
-    /// and repeated invalidations of every cache. A panic in it is caught and counted. A cache with
-    /// a [removal listener](Self::on_removal) still drops its values on `weft-drops`.
+    /// The value's `Drop` then usually runs within a later call that stores any key. It must not
+    /// block, because it could deadlock that call. A panic in it is caught and counted. A cache
+    /// with a [removal listener](Self::on_removal) still drops its values on `weft-drops`.
     ///
     /// # Examples
     ///

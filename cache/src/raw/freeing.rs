@@ -17,6 +17,7 @@ use crossbeam::utils::CachePadded;
 
 use super::node::OwnedNode;
 use super::retired::Garbage;
+use crate::removal::is_foreign;
 use crate::sync::{INTERLEAVED, Mutex, PoisonError};
 
 /// Number of lists. Further threads share them.
@@ -52,15 +53,31 @@ impl<V: Send + Sync + 'static> FreeLists<V> {
 
     /// Frees all nodes that no reader can access.
     pub(crate) fn free_all(&self, garbage: &Garbage<V>) {
+        self.drain(garbage, |node| garbage.free(node));
+    }
+
+    /// Like [`free_all`](Self::free_all), for a thread that all caches share. It runs none of the
+    /// application's destructors, and leaves the nodes to writers until the last ones are dropped.
+    pub(crate) fn free_surplus(&self, garbage: &Garbage<V>) {
+        if !is_foreign::<V>() {
+            self.free_all(garbage);
+        } else if garbage.backlog().0 == 0 {
+            let mut nodes = Vec::new();
+            self.drain(garbage, |node| nodes.push(node));
+            garbage.free_later(nodes);
+        }
+    }
+
+    fn drain(&self, garbage: &Garbage<V>, mut take: impl FnMut(OwnedNode<V>)) {
         for list in self.0.iter() {
             let mut list = list.lock().unwrap_or_else(PoisonError::into_inner);
             let taken = mem::replace(&mut *list, FreeList::EMPTY);
             drop(list);
-            taken.nodes.into_iter().for_each(|node| garbage.free(node));
+            taken.nodes.into_iter().for_each(&mut take);
         }
         let mut list = FreeList::EMPTY;
         while let Some(node) = list.pop(garbage) {
-            garbage.free(node);
+            take(node);
         }
     }
 }

@@ -208,6 +208,16 @@ impl<V: Send + Sync + 'static> Garbage<V> {
         }
     }
 
+    /// Sends nodes from [`pop`](Self::pop) to the drop thread.
+    pub(super) fn free_later(&self, nodes: Vec<OwnedNode<V>>) {
+        if !nodes.is_empty() {
+            let (values, weights) = (nodes.len(), nodes.iter().map(|it| it.as_ref().weight()));
+            let weight = weights.map(u64::from).sum();
+            self.0.retired_weight.fetch_sub(weight, Relaxed);
+            self.queue(nodes, values as u64, weight);
+        }
+    }
+
     /// Returns the weight of the values that await dropping, apart from the shards' partial batches.
     pub(crate) fn unfreed_weight(&self) -> u64 {
         self.0.retired_weight.load(Relaxed) + self.0.backlog_weight.load(Relaxed)
@@ -232,9 +242,12 @@ impl<V: Send + Sync + 'static> Garbage<V> {
     /// Drops `item`, inline or on the drop thread. It contains `values` values with a total of
     /// `weight`.
     pub(crate) fn discard<T: Send + 'static>(&self, item: T, values: u64, weight: u64) {
-        if !self.0.is_foreign {
-            return drop(item);
+        if self.0.is_foreign {
+            self.queue(item, values, weight);
         }
+    }
+
+    fn queue<T: Send + 'static>(&self, item: T, values: u64, weight: u64) {
         self.0.backlog.fetch_add(values, Relaxed);
         self.0.backlog_weight.fetch_add(weight, Relaxed);
         let inner = Arc::clone(&self.0);

@@ -106,7 +106,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         if self.sweep_some() {
             return Duration::ZERO;
         }
-        self.free();
+        self.collect_removed();
+        self.free_lists.free_surplus(&self.garbage);
         if Duration::from_nanos(self.clock.nanos()) > RESTORE_TIMEOUT {
             self.end_restoring();
         }
@@ -138,13 +139,17 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Frees removed entries that no reader can still access.
     pub fn free(&self) {
+        self.collect_removed();
+        self.free_lists.free_all(&self.garbage);
+    }
+
+    fn collect_removed(&self) {
         for index in 0..self.shard_count() {
             self.with_shard(index, Shard::flush_retired);
         }
         for _ in 0..EPOCHS {
             pin().collect();
         }
-        self.free_lists.free_all(&self.garbage);
     }
 
     /// Requests a sweep after a bulk invalidation. If `can_wait` is `false` because the pending set

@@ -97,15 +97,32 @@ fn large_cache_of_plain_values_is_freed_on_the_drop_thread() {
     }
 }
 
+/// Reports the thread that drops it.
+#[derive(Clone)]
+struct DropReporter(mpsc::SyncSender<thread::ThreadId>);
+
+impl Drop for DropReporter {
+    fn drop(&mut self) {
+        self.0.send(thread::current().id()).expect("receiver is alive");
+    }
+}
+
+#[test]
+fn housekeeping_runs_no_destructor_that_writers_may_run() {
+    let settings = Settings { is_foreign: false, ..Settings::new(TimeSource::default()) };
+    let (store, (tx, rx)) = (Store::new(settings).unwrap(), mpsc::sync_channel(100));
+    (0..100).for_each(|number| store.put(hash_of(number), b"k", DropReporter(tx.clone())));
+    store.clear();
+    let mut threads = Vec::new();
+    while threads.len() < 100 {
+        store.housekeep();
+        threads.extend(rx.try_iter());
+    }
+    assert!(!threads.contains(&thread::current().id()));
+}
+
 #[test]
 fn destructors_left_by_writers_run_on_the_drop_thread() {
-    /// Reports the thread that drops it.
-    struct DropReporter(mpsc::SyncSender<thread::ThreadId>);
-    impl Drop for DropReporter {
-        fn drop(&mut self) {
-            self.0.send(thread::current().id()).expect("receiver is alive");
-        }
-    }
     for entries in [100, 10_000] {
         let settings = Settings { is_foreign: false, ..Settings::new(TimeSource::default()) };
         let mut store = Store::new(settings).unwrap();

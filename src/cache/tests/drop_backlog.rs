@@ -127,3 +127,15 @@ fn full_backlog_drops_rejected_value_at_end_of_call() {
     drop(gate_guard);
     weft_test_support::wait_until("all are dropped", TIMEOUT, || dropped.load(SeqCst) == 3);
 }
+
+#[test]
+fn writers_drop_values_only_with_drop_inline() {
+    for is_inline in [false, true] {
+        let (fixture, writer) = (Fixture::standalone(), thread::current().id());
+        let cache = fixture.builder("users").capacity(8).drop_inline(is_inline).build().unwrap();
+        let (tx, rx) = std::sync::mpsc::channel();
+        let value = Value(Some(Arc::new(move || tx.send(thread::current().id()).unwrap_or(()))));
+        (0..1_000).for_each(|_| assert!(cache.reserve("ann").fill(value.clone())));
+        assert_eq!(rx.try_iter().any(|dropper| dropper == writer), is_inline);
+    }
+}
