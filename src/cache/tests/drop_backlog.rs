@@ -133,9 +133,12 @@ fn writers_drop_values_only_with_drop_inline() {
     for is_inline in [false, true] {
         let (fixture, writer) = (Fixture::standalone(), thread::current().id());
         let cache = fixture.builder("users").capacity(8).drop_inline(is_inline).build().unwrap();
-        let (tx, rx) = std::sync::mpsc::channel();
-        let value = Value(Some(Arc::new(move || tx.send(thread::current().id()).unwrap_or(()))));
+        let by_writer = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&by_writer);
+        let value = Value(Some(Arc::new(move || {
+            count.fetch_add(usize::from(thread::current().id() == writer), SeqCst);
+        })));
         (0..1_000).for_each(|_| assert!(cache.reserve("ann").fill(value.clone())));
-        assert_eq!(rx.try_iter().any(|dropper| dropper == writer), is_inline);
+        assert_eq!(by_writer.load(SeqCst) > 0, is_inline);
     }
 }
