@@ -55,7 +55,7 @@ use super::{Sim, scale};
 #[test]
 fn fixed_seeds_satisfy_all_invariants() {
     // One of these seeds restores a snapshot.
-    const SEEDS: std::ops::Range<u64> = 19..23;
+    const SEEDS: std::ops::Range<u64> = 14..23;
     let range = long_sweep(12..14, SEEDS);
     let runs = range.end - range.start;
     let seeds =
