@@ -76,8 +76,8 @@ for _ in range(20):
 
 @pytest.mark.parametrize("attempt", range(5))
 def test_exit_during_loads_and_finalizers_is_clean(attempt):
-    # Before 3.14, CPython itself can crash at exit if a daemon thread has asked for the GIL. There,
-    # threads switch only where they wait, which includes every loader and destructor.
+    # Before 3.14, CPython itself can crash at exit after a daemon thread has asked for the GIL. The
+    # long interval prevents that, and the sleeps switch threads in loaders and destructors.
     result = script(f"""
 import time
 if sys.version_info < (3, 14):
@@ -155,6 +155,7 @@ def churn(reserve=cache._table.store.reserve, kept=[]):
 class Last:
     __del__ = lambda self, sleep=time.sleep: sleep(0.05)
 sys.modules["last"] = Last()
+# Leaving at exit would give the collection time to end.
 weft.close()
 threading.Thread(target=churn, daemon=True).start()
 entered.wait()

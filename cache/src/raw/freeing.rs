@@ -56,8 +56,8 @@ impl<V: Send + Sync + 'static> FreeLists<V> {
         self.drain(garbage, |node| garbage.free(node));
     }
 
-    /// Like [`free_all`](Self::free_all), for a thread that all caches share. It runs none of the
-    /// application's destructors, and leaves the nodes to writers until the last ones are dropped.
+    /// Like [`free_all`](Self::free_all), for the housekeeper, which must not run the application's
+    /// destructors. Those go to the drop thread one batch at a time, which bounds its queue.
     pub(crate) fn free_surplus(&self, garbage: &Garbage<V>) {
         if !is_foreign::<V>() {
             self.free_all(garbage);

@@ -244,6 +244,8 @@ impl<V: Send + Sync + 'static> Garbage<V> {
     pub(crate) fn discard<T: Send + 'static>(&self, item: T, values: u64, weight: u64) {
         if self.0.is_foreign {
             self.queue(item, values, weight);
+        } else {
+            drop(item);
         }
     }
 

@@ -10,6 +10,9 @@
 //! weigher is the only application code that this module calls (see `ownership`, and `Garbage` in
 //! `raw`). A bucket's fence stamp is written under the same lock as the removal it records, and is
 //! compared under the same lock as the fill it guards.
+//!
+//! The steps of an insertion are always inlined. Copying an entry's metadata between calls made
+//! overwrites measurably slower.
 
 mod attached_keys;
 mod attachments;

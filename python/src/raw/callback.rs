@@ -2,7 +2,8 @@
 //!
 //! Before 3.14, an exiting interpreter ends a daemon thread with `pthread_exit` when that thread
 //! next needs the GIL. This unwinds the stack, which aborts the process at the first Rust frame.
-//! These functions park the thread instead, as later versions of Python do.
+//! These functions park the thread instead, as later versions of Python do. For the destructors
+//! that an allocation can run, see `_end_collections` in `weft_mesh/_peer.py`.
 //!
 //! PyO3 declares that the C functions never unwind. Each is therefore called through a pointer that
 //! the optimiser cannot trace to that declaration.

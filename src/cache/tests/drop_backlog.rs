@@ -1,4 +1,5 @@
-//! Tests of a full drop backlog: the call ends by waiting until the rejected value is dropped.
+//! Tests of the thread that drops values. With a full backlog, a call ends by waiting until its
+//! rejected value is dropped.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
