@@ -1,7 +1,7 @@
 //! The socket between a lock holder and its supervisor, and the messages on it.
 //!
 //! The socket is the supervisor's stdin. The holder's own stdin, which the command inherits, is
-//! passed over it.
+//! passed over it. The supervisor starts its launcher over a second such socket.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, waitid};
 use tokio::sync::mpsc;
 use weft::strong::limits::LOCK_TTL_MAX;
 use weft::strong::raw::LockSpec;
@@ -19,7 +19,7 @@ use super::descendants::Descendants;
 use super::group::{cause, usage};
 use super::keeper::{Event, Keeper, Terms};
 use super::signals::{self, Handlers, NOTIFYING, TERMINATING};
-use super::system::Timer;
+use super::system::{self, Timer};
 use super::{clock, supervisor, terminal};
 use crate::cli::client::ConnectionArgs;
 use crate::cli::exit::{AGENT, Failure, LOCK_LOST};
@@ -209,6 +209,8 @@ struct Supervised {
     control: Control,
     /// The command's process group, once it has started.
     group: Option<Pid>,
+    /// This process, if it inherits the command's processes from a supervisor that dies.
+    heir: Option<Pid>,
     /// Whether the command is stopped until it gets the terminal.
     needs_terminal: bool,
     /// Whether the supervisor has sent its last report.
@@ -218,9 +220,23 @@ struct Supervised {
 impl Supervised {
     fn spawn(command: &[OsString]) -> io::Result<Option<Self>> {
         let Some(program) = command.first().cloned() else { return Ok(None) };
+        // A command that dies with its supervisor no longer leads to its other process groups.
+        // Children from before an `exec` are not the command's, and neither are their orphans.
+        let heir = (!system::may_have_descendants()).then(getpid);
+        if heir.is_some() {
+            system::adopt_orphans()?;
+        }
         let (supervisor, control) = supervisor::spawn(command)?;
         let (needs_terminal, has_ended) = (false, false);
-        Ok(Some(Self { program, supervisor, control, group: None, needs_terminal, has_ended }))
+        Ok(Some(Self {
+            program,
+            supervisor,
+            control,
+            group: None,
+            heir,
+            needs_terminal,
+            has_ended,
+        }))
     }
 
     /// Like [`end`](Self::end), but waits forever if there is no command.
@@ -265,7 +281,7 @@ impl Supervised {
                     break Some(Err(Failure::new(code, message)));
                 }
                 None => {
-                    self.group.into_iter().for_each(|it| Descendants::new(it, None).kill(|| {}));
+                    self.kill_orphans();
                     let message = "the supervisor process has died, so the command was killed";
                     break Some(Err(Failure::new(LOCK_LOST, message)));
                 }
@@ -273,6 +289,15 @@ impl Supervised {
         };
         self.has_ended = true;
         result
+    }
+
+    /// Kills the processes that a failed supervisor has left.
+    fn kill_orphans(&self) {
+        // The socket closes before the supervisor's children get their new parent.
+        let supervisor = Pid::from_child(&self.supervisor);
+        _ = kill_process(supervisor, Signal::KILL);
+        _ = waitid(WaitId::Pid(supervisor), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
+        self.group.into_iter().for_each(|it| Descendants::new(it, self.heir).kill(|| {}));
     }
 
     /// Has the command killed. Returns its result instead if it ended while the lock was held.

@@ -1,9 +1,6 @@
 //! The command of `weft lock` or `weft elect`, as a child of its supervisor.
 
-use std::io;
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
-use std::time::Duration;
+use std::process::Child;
 
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpid, kill_process_group, wait,
@@ -12,11 +9,7 @@ use rustix::process::{
 
 use super::control::{Control, Report};
 use super::descendants::Descendants;
-use super::{clock, signals, system};
-
-/// The exit codes that shells use for a command that they cannot start.
-const NOT_EXECUTABLE: u8 = 126;
-const NOT_FOUND: u8 = 127;
+use super::{signals, system};
 
 pub(super) struct Job {
     /// The command's process, whose ID is also that of its group.
@@ -27,29 +20,10 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// Starts the command in a new process group, unless the deadline has passed.
-    pub(super) fn start(command: &mut Command, deadline: Duration) -> Result<Self, Report> {
-        if clock::now() >= deadline {
-            return Err(Report::Killed);
-        }
-        match command.process_group(0).spawn() {
-            Ok(child) => {
-                let leader = Pid::from_child(&child);
-                Ok(Self {
-                    leader,
-                    status: None,
-                    descendants: Descendants::new(leader, Some(getpid())),
-                })
-            }
-            Err(error) => Err(Report::NotStarted {
-                code: if error.kind() == io::ErrorKind::NotFound {
-                    NOT_FOUND
-                } else {
-                    NOT_EXECUTABLE
-                },
-                reason: error.to_string(),
-            }),
-        }
+    /// Takes over a child that leads its own process group.
+    pub(super) fn new(child: &Child) -> Self {
+        let leader = Pid::from_child(child);
+        Self { leader, status: None, descendants: Descendants::new(leader, Some(getpid())) }
     }
 
     /// Returns whether the leader has ended. Otherwise reaps orphans and reports a stopped leader.
@@ -111,15 +85,5 @@ fn reap(leader: Pid, stored: &mut Option<WaitStatus>) {
         if pid == leader {
             stored.get_or_insert(status);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn command_is_not_started_after_the_deadline() {
-        assert!(matches!(Job::start(&mut Command::new("true"), clock::now()), Err(Report::Killed)));
     }
 }

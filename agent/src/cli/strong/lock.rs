@@ -29,9 +29,10 @@ use crate::cli::exit::{EXIT_CODES_HELP, Failure, USAGE};
 ///
 /// After a loss, SIGKILL follows SIGTERM by a tenth of --ttl, at most 5 s, and the exit code is 6.
 /// A process can outlive the lock if it belongs to another user, as under sudo; if it is a daemon,
-/// on macOS or after the supervisor process was killed; if it is in another process group and there
-/// is no /proc; or if `weft lock` and its supervisor are both killed or stopped. A request that was
-/// already sent can also arrive late.
+/// on macOS; if it is in another process group and there is no /proc; or if `weft lock` and its
+/// supervisor process are both stopped. If both are killed, Linux kills the command but not its
+/// children, so start a script's last step with `exec`. A request that was already sent can also
+/// arrive late.
 #[derive(Debug, Args)]
 #[command(override_usage = "weft lock [OPTIONS] <NAME> -- <COMMAND>...", after_long_help = format!(
     "Examples:

@@ -14,6 +14,7 @@ mod group;
 mod hold;
 mod job;
 mod keeper;
+mod launcher;
 pub(super) mod lock;
 mod recover;
 mod signals;

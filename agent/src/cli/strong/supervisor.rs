@@ -21,7 +21,7 @@ use super::descendants::describe;
 use super::job::Job;
 use super::signals::{Handlers, NOTIFYING, TERMINATING};
 use super::system::{self, Timer};
-use super::{clock, terminal};
+use super::{clock, launcher, terminal};
 use crate::cli::exit::Failure;
 
 /// The hidden subcommand that runs the supervisor.
@@ -34,49 +34,69 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SupervisorArgs {
+    /// Act as the launcher of the supervisor with this process ID
+    #[arg(long, value_name = "PID")]
+    launch_for: Option<u32>,
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
 
 /// Starts a supervisor, which waits for [`Order::Start`].
 pub(super) fn spawn(command: &[OsString]) -> io::Result<(Child, Control)> {
+    spawn_with(&[], command)
+}
+
+fn spawn_with(flags: &[&str], command: &[OsString]) -> io::Result<(Child, Control)> {
     let (control, socket) = Control::pair()?;
-    let mut supervisor = Command::new(system::own_executable()?);
-    supervisor.arg0("weft").args([SUBCOMMAND, "--"]).args(command).stdin(socket).process_group(0);
-    Ok((supervisor.spawn()?, control))
+    let mut child = Command::new(system::own_executable()?);
+    child.arg0("weft").arg(SUBCOMMAND).args(flags).arg("--").args(command);
+    Ok((child.stdin(socket).process_group(0).spawn()?, control))
 }
 
 pub(in crate::cli) fn run(args: &SupervisorArgs) -> Result<ExitCode, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime
-        .and_then(|runtime| runtime.block_on(supervise(&args.command)))
+        .and_then(|runtime| runtime.block_on(serve(args)))
         .context("cannot supervise the command")?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn supervise(command: &[OsString]) -> io::Result<()> {
+async fn serve(args: &SupervisorArgs) -> io::Result<()> {
     // The holder decides when the command ends, even if a service manager signals every process.
     Handlers::default().add(&[&TERMINATING[..], &NOTIFYING, &[Signal::TSTP]].concat())?;
+    let control = Control::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
+    match args.launch_for {
+        Some(supervisor) => launcher::run(control, supervisor, &args.command).await,
+        None => supervise(control, &args.command).await,
+    }
+}
+
+async fn supervise(mut control: Control, command: &[OsString]) -> io::Result<()> {
     system::adopt_orphans()?;
     let holder_group = terminal::exists().then(|| getpgid(getppid())).transpose()?;
     let child_events = unix::signal(SignalKind::child())?;
     let timer = Timer::new()?;
-    let mut control = Control::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
+    let (child, mut launch) =
+        spawn_with(&["--launch-for", &std::process::id().to_string()], command)?;
 
-    let Some((Order::Start { token, deadline, grace, linger }, Some(stdin))) =
+    let Some((start @ Order::Start { deadline, grace, linger, .. }, Some(stdin))) =
         control.receive().await
     else {
-        return Ok(());
+        return launcher::dismiss(child);
     };
-    let mut builder = Command::new(&command[0]);
-    builder.args(&command[1..]).env("WEFT_FENCING_TOKEN", token.to_string());
-    let job = match Job::start(builder.stdin(stdin), deadline) {
-        Ok(job) => job,
-        Err(report) => {
-            control.send(&report, None);
-            return Ok(());
-        }
+    let job = Job::new(&child);
+    // The launcher may have been stopped during the wait.
+    job.signal(Signal::CONT.as_raw());
+    launch.send(&start, Some(stdin.as_fd()));
+    let failure = tokio::select! {
+        biased;
+        failure = launch.receive::<Report>() => failure,
+        _ = timer.sleep_until(deadline) => None,
     };
+    if let Some((report, _)) = failure {
+        control.send(&report, None);
+        return launcher::dismiss(child);
+    }
     control.send(&Report::Started(job.leader.as_raw_pid()), None);
 
     let mut supervisor =

@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
-use rustix::process::{WaitId, WaitIdOptions, getpid, set_child_subreaper, waitid};
+use rustix::process::{
+    Signal, WaitId, WaitIdOptions, getpid, set_child_subreaper, set_parent_process_death_signal,
+    waitid,
+};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
@@ -48,6 +51,12 @@ pub(crate) fn own_executable() -> io::Result<PathBuf> {
 /// Makes orphaned descendants children of this process, which can then wait for their end.
 pub(crate) fn adopt_orphans() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
+}
+
+/// Has the kernel kill this process when the thread that started it ends. That outlasts `exec`, but
+/// not a change of user or group, and children do not inherit it.
+pub(crate) fn die_with_parent() -> io::Result<()> {
+    Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
 }
 
 /// Returns whether a process that [adopts orphans](adopt_orphans) has any descendant.

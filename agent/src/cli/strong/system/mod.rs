@@ -8,7 +8,11 @@ mod portable;
 mod process;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
-pub(super) use linux::{Timer, adopt_orphans, may_have_descendants, own_executable, processes};
+pub(super) use linux::{
+    Timer, adopt_orphans, die_with_parent, may_have_descendants, own_executable, processes,
+};
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
-pub(super) use portable::{Timer, adopt_orphans, may_have_descendants, own_executable, processes};
+pub(super) use portable::{
+    Timer, adopt_orphans, die_with_parent, may_have_descendants, own_executable, processes,
+};
 pub(super) use process::Process;

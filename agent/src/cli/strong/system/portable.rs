@@ -34,6 +34,11 @@ pub(crate) fn adopt_orphans() -> io::Result<()> {
     Ok(())
 }
 
+/// Does nothing, because POSIX has no signal for the death of a parent.
+pub(crate) fn die_with_parent() -> io::Result<()> {
+    Ok(())
+}
+
 /// Returns `true`, because only the process table shows orphans.
 pub(crate) const fn may_have_descendants() -> bool {
     true

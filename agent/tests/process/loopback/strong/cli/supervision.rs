@@ -25,6 +25,10 @@ fn successor(agent: &Agent, pids: &str) -> Running {
     start_script(agent, "lock job", &script)
 }
 
+fn send(pid: &str, signal: Signal) {
+    kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), signal).unwrap();
+}
+
 fn wait_until_dead(pids: &str) {
     wait_until("the command is dead", TIMEOUT, || !pids.split(' ').any(is_running));
 }
@@ -149,15 +153,44 @@ fn command_dies_with_the_holder_or_the_supervisor() {
     let script = format!("echo $PPID; {STUBBORN}");
     let holder = start_script(&agent, "lock second --ttl 5m", &script);
     let (supervisor, pids) = (holder.line(), holder.line());
-    let send = |pid: &str, signal| {
-        kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), signal).unwrap();
-    };
     // The warning shows that the holder has read the supervisor's reports.
     send(pids.split(' ').next().unwrap(), Signal::TSTP);
     holder.reports("cannot be suspended");
     send(&supervisor, Signal::KILL);
     holder.finish().fails(6, "the supervisor process has died");
     wait_until_dead(&pids);
+}
+
+#[test]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+fn command_dies_when_the_holder_and_the_supervisor_are_killed_together() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    let script = "trap '' TERM HUP; echo $PPID; echo $$; exec sleep 100";
+    let holder = start_script(&agent, "lock job --ttl 5m", script);
+    let (supervisor, pid) = (holder.line(), holder.line());
+    // Neither process gets to react to the death of the other.
+    weft_test_support::servers::pause(&holder.child);
+    send(&supervisor, Signal::KILL);
+    holder.signal(libc::SIGKILL);
+    wait_until_dead(&pid);
+}
+
+#[test]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+fn step_in_another_process_group_dies_with_the_supervisor() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    let script = "echo $$; read _; echo $PPID; exec bash -c 'set -m; sleep 100 & echo $!; wait'";
+    let mut holder = start_script(&agent, "lock job --ttl 5m", script);
+    // The warning shows that the holder has read the supervisor's reports.
+    send(&holder.line(), Signal::TSTP);
+    holder.reports("cannot be suspended");
+    holder.write("\n");
+    let (supervisor, step) = (holder.line(), holder.line());
+    send(&supervisor, Signal::KILL);
+    holder.finish().fails(6, "the supervisor process has died");
+    wait_until_dead(&step);
 }
 
 #[test]
@@ -205,4 +238,17 @@ fn daemon_is_found_from_a_pid_namespace_without_its_own_proc() {
     Running::start(unshare.arg(token).args(["--", "sh", "-c", script]))
         .finish()
         .fails(0, "will be killed");
+}
+
+#[test]
+#[ignore = "needs root to create a PID namespace"]
+#[cfg(target_os = "linux")]
+fn root_needs_no_token_from_a_pid_namespace() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    for options in [&["--pid", "--fork"][..], &["--pid", "--fork", "--mount-proc"]] {
+        let mut unshare = command("unshare", agent.http());
+        unshare.args(options).args([WEFT, "lock", "job", "--", "true"]);
+        Running::start(&mut unshare).finish().succeeds();
+    }
 }
