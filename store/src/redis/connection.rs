@@ -150,7 +150,7 @@ async fn connect(find_primary: Arc<FindPrimary>) -> RedisResult<MultiplexedConne
 }
 
 /// Returns the server's role, from Redis 6.2 on. Unlike `ROLE`, `HELLO` needs no permission.
-async fn role(mut connection: MultiplexedConnection) -> Option<String> {
+pub(super) async fn role(mut connection: impl ConnectionLike) -> Option<String> {
     let mut hello: HashMap<String, Value> = cmd("HELLO").query_async(&mut connection).await.ok()?;
     redis::from_redis_value(hello.remove("role")?).ok()
 }

@@ -47,6 +47,11 @@ pub(super) fn is_reply(error: &RedisError) -> bool {
     !replies(error).is_empty()
 }
 
+/// Returns `true` if the user may not run a command, or the server has disabled it.
+pub(super) fn is_denial(error: &RedisError) -> bool {
+    has_code(error, "NOPERM") || mentions(error, "unknown command")
+}
+
 /// Returns `true` if the server is a replica.
 pub(super) fn is_demotion(error: &RedisError) -> bool {
     has_code(error, "READONLY") || has_code(error, "MASTERDOWN")

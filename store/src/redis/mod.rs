@@ -5,17 +5,16 @@
 mod clock;
 mod connection;
 mod errors;
+mod manager;
 mod read;
 mod write;
 
-use std::any::Any;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use redis::aio::{ConnectionLike, ConnectionManager};
-use redis::{Client, ErrorKind, RedisError, RedisResult, cmd, pipe};
-use tokio::time::Instant;
+use redis::aio::ConnectionLike;
+use redis::{Client, ErrorKind, RedisError, RedisResult, pipe};
 
 use self::clock::ServerClock;
 pub use self::connection::RedisConnection;
@@ -42,7 +41,7 @@ use crate::store::{Change, Page, Store, StoreError, Stored};
 ///
 /// If the server denies `EVAL`, the store logs a warning and uses transactions. These take two
 /// round trips, run one at a time and have no deadline. `WATCH` rejects a delayed one if any
-/// client has written its keys since.
+/// client has written its keys since. Without `TIME` or `WATCH`, writes succeed with one warning.
 ///
 /// # Redis Cluster
 ///
@@ -67,11 +66,13 @@ struct Shared {
     scope: String,
     is_server_checked: AtomicBool,
     is_scripting_denied: AtomicBool,
+    is_time_denied: AtomicBool,
+    is_watch_denied: AtomicBool,
+    is_transaction_denied: AtomicBool,
     /// Held from `WATCH` to `EXEC`, because all writes share the connection and so its watches.
     transaction: tokio::sync::Mutex<()>,
     clock: ServerClock,
-    /// When a connection manager was last made to reconnect.
-    reconnected: Mutex<Option<Instant>>,
+    manager: Mutex<manager::History>,
 }
 
 impl RedisStore<RedisConnection> {
@@ -119,7 +120,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
     ///
     /// The connection must be cheap to clone, and its own timeouts apply: those of
     /// `redis::aio::ConnectionManager` default to 500 ms. The store makes a `ConnectionManager`
-    /// reconnect when a write finds a replica, but cannot replace one that has gone silent. The
+    /// reconnect when its primary is demoted, but cannot replace one that has gone silent. The
     /// server is checked on first use.
     pub fn new(connection: C, prefix: impl AsRef<[u8]>) -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
@@ -161,25 +162,6 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
             }
         }
     }
-
-    /// Makes a `ConnectionManager` leave a demoted primary. It reconnects only after losing its
-    /// connection, so the server is asked to close it.
-    async fn leave_replica(&self) {
-        if !(&self.connection as &dyn Any).is::<ConnectionManager>() {
-            return;
-        }
-        {
-            let mut last = self.shared.reconnected.lock().unwrap_or_else(PoisonError::into_inner);
-            if last.is_some_and(|last| last.elapsed() < connection::ROLE_CHECK_INTERVAL) {
-                return;
-            }
-            *last = Some(Instant::now());
-        }
-        // The `PING` fails, which starts the reconnection.
-        for command in ["QUIT", "PING"] {
-            let _ = cmd(command).exec_async(&mut self.connection.clone()).await;
-        }
-    }
 }
 
 /// Returns a glob pattern that matches only `bytes`.
@@ -194,6 +176,7 @@ pub(crate) fn escape_glob(bytes: &[u8]) -> Vec<u8> {
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> Store for RedisStore<C> {
     async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
         self.check_server().await.map_err(to_store_error)?;
+        self.check_role().await;
         self.read_values(keys).await.map_err(to_store_error)?.into_iter().collect()
     }
 
@@ -213,6 +196,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Store for RedisStore<C> 
         limit: usize,
     ) -> Result<Page, StoreError> {
         self.check_server().await.map_err(to_store_error)?;
+        self.check_role().await;
         self.read_page(prefix, from, limit).await.map_err(to_store_error)
     }
 

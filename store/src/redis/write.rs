@@ -8,14 +8,14 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use redis::aio::ConnectionLike;
 use redis::{RedisResult, Value, cmd, from_redis_value, pipe};
 
 use super::RedisStore;
-use super::errors::{foreign_key, has_code, is_demotion, is_reply, mentions, to_store_error};
+use super::errors::{foreign_key, has_code, is_demotion, is_denial, is_reply, to_store_error};
 use crate::deadline::WRITE_DEADLINE;
 use crate::store::{Change, StoreError, Stored};
 
@@ -95,6 +95,16 @@ impl Drop for InFlight {
     }
 }
 
+/// Warns once that the server denies commands without which writes still succeed.
+fn note_denial(is_denied: &AtomicBool, permissions: &str) {
+    if !is_denied.swap(true, Relaxed) {
+        tracing::warn!(
+            "Redis denies commands that keep a delayed write from overwriting a later one; add \
+             {permissions} to the user's ACL rule"
+        );
+    }
+}
+
 fn ttl_ms(stored: &Stored) -> Option<i64> {
     let ms = |ms: u128| i64::try_from(ms).unwrap_or(i64::MAX).clamp(1, 1 << 50);
     stored.ttl.map(|ttl| ms(ttl.as_millis()))
@@ -159,7 +169,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
             return self.run_transaction(changes).await;
         }
         match self.run_script(changes).await {
-            Err(error) if has_code(&error, "NOPERM") || mentions(&error, "unknown command") => {
+            Err(error) if is_denial(&error) => {
                 let outcome = self.run_transaction(changes).await?;
                 // Only a write that succeeds shows that scripts in particular are denied.
                 if !changes.is_empty() && matches!(outcome, Outcome::Applied) {
@@ -201,6 +211,9 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
             script.query_async(&mut self.connection.clone()).await;
         in_flight.0.take_if(|_| status.as_ref().err().is_none_or(is_reply));
         let (status, unix_ms) = status?;
+        if unix_ms == 0 {
+            note_denial(&self.shared.is_time_denied, "+time");
+        }
         self.shared.clock.update(unix_ms);
         Ok(match usize::try_from(status) {
             Ok(0) => Outcome::Applied,
@@ -219,8 +232,12 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
         let _turn = self.shared.transaction.lock().await;
         // An ACL that also denies these must not stop the write.
         let (mut watch, mut check) = (pipe(), pipe());
-        watch.cmd("UNWATCH").cmd("WATCH").arg(&keys).ignore_errors();
-        watch.query_async::<Vec<Value>>(&mut self.connection.clone()).await?;
+        watch.cmd("UNWATCH").cmd("WATCH").arg(&keys);
+        let may_watch = match self.query_each(watch).await {
+            Ok(_) => true,
+            Err(error) if is_reply(&error) => !is_denial(&error),
+            Err(error) => return Err(error),
+        };
         for key in &keys {
             check.cmd("HKEYS").arg(key);
         }
@@ -231,6 +248,18 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
             if !fields.is_empty() && fields != [b"codec", b"value"] {
                 return Ok(Outcome::Foreign(index));
             }
+        }
+        // The keys are readable, so the refusal concerned the commands.
+        if !may_watch {
+            note_denial(&self.shared.is_watch_denied, "+watch +unwatch");
+        }
+        let only_deletes = changes.iter().all(|change| change.value.is_none());
+        let delete = async {
+            cmd("DEL").arg(&keys).exec_async(&mut self.connection.clone()).await?;
+            Ok(Outcome::Applied)
+        };
+        if only_deletes && self.shared.is_transaction_denied.load(Relaxed) {
+            return delete.await;
         }
         // `Pipeline::atomic` would discard the error of a failed `EXEC`.
         let mut write = pipe();
@@ -251,12 +280,10 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
         match self.query_each(write).await {
             Ok(replies) if replies.last() == Some(&Some(Value::Nil)) => Ok(Outcome::Fenced),
             // A full server refuses to queue any command, but runs a plain `DEL`.
-            Err(error)
-                if has_code(&error, "OOM") && changes.iter().all(|it| it.value.is_none()) =>
-            {
-                cmd("DEL").arg(&keys).exec_async(&mut self.connection.clone()).await?;
-                Ok(Outcome::Applied)
-            }
+            Err(error) if only_deletes && has_code(&error, "OOM") => delete.await,
+            Err(error) if only_deletes && is_denial(&error) => delete.await.inspect(|_| {
+                note_denial(&self.shared.is_transaction_denied, "+multi +exec +hset");
+            }),
             result => result.map(|_| Outcome::Applied),
         }
     }

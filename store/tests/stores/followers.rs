@@ -57,7 +57,7 @@ impl Follower {
     }
 
     pub(crate) fn has_logged(&self, text: &str) -> bool {
-        self.log.0.lock().expect("no panic under the lock").contains(text)
+        self.log.count(text) > 0
     }
 
     pub(crate) async fn wait_until_logged(&self, text: &str) {
@@ -75,7 +75,13 @@ impl Drop for Follower {
 
 /// Collects the log events of `weft-store`, one per line.
 #[derive(Clone, Debug, Default)]
-struct Log(Arc<Mutex<String>>);
+pub(crate) struct Log(Arc<Mutex<String>>);
+
+impl Log {
+    pub(crate) fn count(&self, text: &str) -> usize {
+        self.0.lock().expect("no panic under the lock").matches(text).count()
+    }
+}
 
 impl Subscriber for Log {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {

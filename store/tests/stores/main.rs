@@ -11,6 +11,7 @@ mod order;
 mod outage;
 mod redis_connect;
 mod redis_errors;
+mod redis_permissions;
 mod servers;
 mod sql_errors;
 mod sql_limits;

@@ -79,3 +79,12 @@ async fn redis_sentinel_is_refused_as_a_server_but_can_locate_the_primary() {
     eventually("a write succeeds", async || store.write(&[put("a", "2")]).await.is_ok()).await;
     assert_eq!(redis_command::<String>(&new.url(), "HGET app:a value").await, "2");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redis_preset_accepts_the_valkey_scheme() {
+    let server = Server::start(Kind::Redis).await;
+    let url = server.url().replace("redis", "valkey");
+    let (mesh, cache) = presets::redis(&unique_cluster(), &url, Raw).await.expect("a valid URL");
+    cache.put("a", "1".to_owned()).await.expect("a write");
+    mesh.leave().await;
+}

@@ -135,6 +135,19 @@ async fn redis_failover_reconnects_a_connection_manager() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn failover_moves_a_reader_on_a_connection_manager() {
+    let (old, new, proxy) = two_servers().await;
+    let store = open(&old.url_at(proxy.port())).await;
+    assert_eq!(get(&store, "a").await, None);
+    fail_over(&old, &new, &proxy).await;
+    redis_command::<()>(&new.url(), "HSET app:a value 2 codec raw").await;
+    eventually("the reader sees the new primary", async || {
+        store.get_many(&[b"a"]).await.is_ok_and(|values| values[0].is_some())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn redis_preset_follows_a_failover_when_writing_or_only_reading() {
     let (old, new, proxy) = two_servers().await;
     let (cluster, url) = (unique_cluster(), old.url_at(proxy.port()));

@@ -1,0 +1,76 @@
+//! Makes an application's `ConnectionManager` leave a demoted primary.
+
+use std::any::Any;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use redis::aio::{ConnectionLike, ConnectionManager};
+use redis::cmd;
+use tokio::time::Instant;
+
+use super::RedisStore;
+use super::connection::{ROLE_CHECK_INTERVAL, role};
+
+/// Each reconnection fails the manager's requests in flight, so reads back off to this delay while
+/// the address keeps leading to a replica.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct History {
+    reconnected: Option<Instant>,
+    role_checked: Option<Instant>,
+    /// The extra delay between role checks. `None` until the server has been a primary, because a
+    /// reader may be meant for a replica.
+    backoff: Option<Duration>,
+}
+
+/// Returns `true`, and restarts the interval, if it has passed since `last`.
+fn take_turn(last: &mut Option<Instant>, interval: Duration) -> bool {
+    let is_due = last.is_none_or(|last| last.elapsed() >= interval);
+    if is_due {
+        *last = Some(Instant::now());
+    }
+    is_due
+}
+
+impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
+    /// Runs before a read, which a replica would answer without an error.
+    pub(super) async fn check_role(&self) {
+        let is_due = self.decide(|history| {
+            let interval = ROLE_CHECK_INTERVAL + history.backoff.unwrap_or_default();
+            take_turn(&mut history.role_checked, interval)
+        });
+        if !is_due {
+            return;
+        }
+        let Some(role) = role(self.connection.clone()).await else { return };
+        let is_demoted = self.decide(|history| {
+            if role != "replica" {
+                history.backoff = Some(Duration::ZERO);
+                return false;
+            }
+            history.backoff =
+                history.backoff.map(|delay| (2 * delay + ROLE_CHECK_INTERVAL).min(BACKOFF_MAX));
+            history.backoff.is_some()
+        });
+        if is_demoted {
+            self.leave_replica().await;
+        }
+    }
+
+    /// A manager reconnects only after losing its connection, so the server is asked to close it.
+    pub(super) async fn leave_replica(&self) {
+        if self.decide(|history| take_turn(&mut history.reconnected, ROLE_CHECK_INTERVAL)) {
+            // The `PING` fails, which starts the reconnection.
+            for command in ["QUIT", "PING"] {
+                let _ = cmd(command).exec_async(&mut self.connection.clone()).await;
+            }
+        }
+    }
+
+    /// Returns `false` for any other kind of connection.
+    fn decide(&self, rule: impl FnOnce(&mut History) -> bool) -> bool {
+        (&self.connection as &dyn Any).is::<ConnectionManager>()
+            && rule(&mut self.shared.manager.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
