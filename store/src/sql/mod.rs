@@ -5,6 +5,7 @@
 
 mod batch;
 mod errors;
+mod failover;
 #[cfg(feature = "mysql")]
 mod mysql;
 mod operations;
@@ -30,7 +31,9 @@ use thiserror::Error;
 ///
 /// Each write is one transaction. Writes use at most three quarters of the pool, so that blocked
 /// writes leave connections for reads. The store closes connections that have gone silent or that
-/// lead to a read-only server, and the pool replaces them.
+/// lead to a demoted server, and the pool replaces them. To tell that from a replica that the pool
+/// is meant for, reads from a read-only server briefly open one connection outside the pool, at
+/// intervals that grow to ten seconds.
 ///
 /// A read is one statement, or a few for thousands of keys. A write takes three or four round
 /// trips. In PostgreSQL, and in MySQL writes that also set keys, a deletion first upserts a

@@ -18,6 +18,10 @@ const NOW: &str = "CAST(UNIX_TIMESTAMP(NOW(3)) * 1000 AS SIGNED)";
 
 const ROW_BYTES: &str = "CAST(LENGTH(id) + LENGTH(value) AS SIGNED)";
 
+/// Compares text, so that it works whether the server reports `read_only` as a number or a name.
+const IF_READ_ONLY: &str =
+    "FROM DUAL WHERE CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only";
+
 const ON_CONFLICT: &str = " ON DUPLICATE KEY UPDATE \
     value = VALUES(value), codec = VALUES(codec), expires_at = VALUES(expires_at)";
 

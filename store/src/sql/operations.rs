@@ -14,6 +14,18 @@ pub(super) const SWEEP_ROWS_MAX: u64 = 1_000;
 /// A selected row: the key, value, codec, and remaining time to live in milliseconds.
 pub(super) type Row = (Vec<u8>, Vec<u8>, String, Option<i64>);
 
+/// The time to live of the marker row. No stored row has it, and it counts as expired.
+const MARKER_TTL_MS: i64 = -i64::MAX;
+
+/// Selects a marker [`Row`] if the server is read-only. In a union, it costs a read no round trip.
+pub(super) fn select_marker(if_read_only: &str) -> String {
+    format!("SELECT '', '', '', {MARKER_TTL_MS} {if_read_only}")
+}
+
+pub(super) fn has_marker(rows: &[Row]) -> bool {
+    rows.iter().any(|(.., ttl_ms)| *ttl_ms == Some(MARKER_TTL_MS))
+}
+
 fn is_live((.., ttl_ms): &Row) -> bool {
     ttl_ms.is_none_or(|ms| ms > 0)
 }
@@ -45,19 +57,36 @@ pub(super) fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
 
 /// Implements `Store` for one database. A generic implementation would need a dozen `sqlx` bounds.
 ///
-/// The calling module provides the SQL expressions `NOW` and `ROW_BYTES`, and the methods
-/// `select_keys`, `commit_batch`, `delete_expired` and `probe_table_lock`.
+/// The calling module provides the SQL fragments `NOW`, `ROW_BYTES` and `IF_READ_ONLY`, and the
+/// methods `select_keys`, `commit_batch`, `delete_expired` and `probe_table_lock`.
 macro_rules! impl_store {
     ($database:ty) => {
         const _: () = {
-            use sqlx::{Database, Pool, QueryBuilder};
+            use sqlx::{AssertSqlSafe, Database, Executor, Pool, QueryBuilder};
 
             use super::batch::{Batch, KEY_BYTES_MAX};
-            use super::operations::{PAGE_BYTES_MAX, SWEEP_ROWS_MAX, end_of, in_order, page};
+            use super::operations::{
+                PAGE_BYTES_MAX, SWEEP_ROWS_MAX, end_of, has_marker, in_order, page, select_marker,
+            };
             use super::session::{CALL_TIMEOUT, within};
             use crate::store::{Change, Page, Store, StoreError, Stored};
 
             impl SqlStore<Pool<$database>> {
+                async fn is_read_only(
+                    connection: &mut <$database as Database>::Connection,
+                ) -> sqlx::Result<bool> {
+                    let select = AssertSqlSafe(select_marker(IF_READ_ONLY));
+                    Ok(!Executor::fetch_all(connection, select).await?.is_empty())
+                }
+
+                async fn has_moved(&self) -> bool {
+                    let is_writable = |pool: Pool<$database>| async move {
+                        let Ok(mut setup) = Setup::acquire(&pool).await else { return false };
+                        matches!(Self::is_read_only(setup.connection()).await, Ok(false))
+                    };
+                    self.sessions.failover.has_moved(&self.pool, &self.table, is_writable).await
+                }
+
                 async fn select_page(
                     &self,
                     connection: &mut <$database as Database>::Connection,
@@ -114,15 +143,20 @@ macro_rules! impl_store {
                     if storable.is_empty() {
                         return Ok(vec![None; keys.len()]);
                     }
-                    let mut session = self.sessions.for_read(&self.pool).await?;
-                    let read = async {
-                        if self.sessions.is_stalled() {
-                            self.probe_table_lock(&mut session.connection).await?;
+                    loop {
+                        let mut session = self.sessions.for_read(&self.pool).await?;
+                        let read = async {
+                            if self.sessions.is_stalled() {
+                                self.probe_table_lock(&mut session.connection).await?;
+                            }
+                            self.select_keys(&mut session.connection, &storable).await
+                        };
+                        let rows = within(CALL_TIMEOUT, read).await;
+                        if !(rows.as_deref().is_ok_and(has_marker) && self.has_moved().await) {
+                            return Ok(in_order(keys, session.finish(rows)?));
                         }
-                        self.select_keys(&mut session.connection, &storable).await
-                    };
-                    let rows = within(CALL_TIMEOUT, read).await;
-                    Ok(in_order(keys, session.finish(rows)?))
+                        session.leave_server();
+                    }
                 }
 
                 async fn write(&self, changes: &[Change]) -> Result<(), StoreError> {
@@ -143,15 +177,22 @@ macro_rules! impl_store {
                     limit: usize,
                 ) -> Result<Page, StoreError> {
                     let limit = i64::try_from(limit.max(1)).unwrap_or(i64::MAX);
-                    let mut session = self.sessions.for_read(&self.pool).await?;
-                    let read = async {
-                        if self.sessions.is_stalled() {
-                            self.probe_table_lock(&mut session.connection).await?;
+                    loop {
+                        let mut session = self.sessions.for_read(&self.pool).await?;
+                        let read = async {
+                            if self.sessions.is_stalled() {
+                                self.probe_table_lock(&mut session.connection).await?;
+                            }
+                            let connection = &mut session.connection;
+                            let page = self.select_page(connection, prefix, from, limit).await?;
+                            Ok((page, Self::is_read_only(connection).await?))
+                        };
+                        let page = within(CALL_TIMEOUT, read).await;
+                        if !(matches!(page, Ok((_, true))) && self.has_moved().await) {
+                            return session.finish(page).map(|(page, _)| page);
                         }
-                        self.select_page(&mut session.connection, prefix, from, limit).await
-                    };
-                    let page = within(CALL_TIMEOUT, read).await;
-                    session.finish(page)
+                        session.leave_server();
+                    }
                 }
 
                 async fn sweep(&self) -> Result<(), StoreError> {

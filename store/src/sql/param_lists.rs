@@ -38,14 +38,15 @@ pub(super) fn split<T>(items: &[T], bytes_max: usize, size: impl Fn(&T) -> usize
 
 /// Adds the shared statements to the store of one database.
 ///
-/// The calling module provides the SQL fragments `NOW` and `ON_CONFLICT`, and `delete_from`.
+/// The calling module provides the SQL fragments `NOW`, `ON_CONFLICT` and `IF_READ_ONLY`, and
+/// `delete_from`.
 macro_rules! impl_statements {
     ($database:ty, $connection:ty) => {
         const _: () = {
             use sqlx::{AssertSqlSafe, Pool, QueryBuilder};
 
             use super::batch::NewRow;
-            use super::operations::{Row, SWEEP_ROWS_MAX};
+            use super::operations::{Row, SWEEP_ROWS_MAX, select_marker};
             use super::param_lists::{READ_BYTES_MAX, push_list, split};
 
             impl SqlStore<Pool<$database>> {
@@ -61,6 +62,7 @@ macro_rules! impl_statements {
                             self.table
                         ));
                         push_list(&mut select, keys);
+                        select.push(" UNION ALL ").push(select_marker(IF_READ_ONLY));
                         let select = select.build_query_as::<Row>();
                         rows.extend(select.fetch_all(&mut *connection).await?);
                     }

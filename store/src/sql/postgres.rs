@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, PgPool, Postgres};
 
 use super::batch::Batch;
-use super::operations::{Row, SWEEP_ROWS_MAX, impl_store};
+use super::operations::{Row, SWEEP_ROWS_MAX, impl_store, select_marker};
 use super::session::{Session, Sessions, Setup};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};
@@ -17,6 +17,8 @@ const NOW: &str = "(extract(epoch from clock_timestamp()) * 1000)::bigint";
 const STATEMENT_START: &str = "(extract(epoch from statement_timestamp()) * 1000)::bigint";
 
 const ROW_BYTES: &str = "length(id)::bigint + length(value)";
+
+const IF_READ_ONLY: &str = "WHERE current_setting('transaction_read_only') = 'on'";
 
 impl_store!(Postgres);
 
@@ -61,9 +63,11 @@ impl SqlStore<PgPool> {
         connection: &mut PgConnection,
         keys: &[&[u8]],
     ) -> sqlx::Result<Vec<Row>> {
-        let table = &self.table;
-        let select =
-            format!("SELECT id, value, codec, expires_at - {NOW} FROM {table} WHERE id = ANY($1)");
+        let (table, marker) = (&self.table, select_marker(IF_READ_ONLY));
+        let select = format!(
+            "SELECT id, value, codec, expires_at - {NOW} FROM {table} WHERE id = ANY($1) \
+             UNION ALL {marker}"
+        );
         sqlx::query_as(AssertSqlSafe(select)).bind(keys).fetch_all(connection).await
     }
 

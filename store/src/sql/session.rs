@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::errors::{Class, to_store_error};
+use super::failover::Failover;
 use crate::store::StoreError;
 
 /// Ends calls on a silent connection if the caller has no timeout of its own, as in a sweep.
@@ -39,6 +40,7 @@ const COMMIT_MARGIN: Duration = Duration::from_secs(1);
 pub(super) struct Sessions {
     /// Identifies the database and table within this process.
     pub(super) scope: Option<String>,
+    pub(super) failover: Failover,
     writers: Semaphore,
     /// Signalled whenever a call has to wait for a connection.
     contention: watch::Sender<()>,
@@ -92,6 +94,7 @@ impl Sessions {
         let writers = Semaphore::new((connections - connections.div_ceil(4)).max(1));
         Self {
             scope,
+            failover: Failover::default(),
             writers,
             contention: watch::Sender::new(()),
             is_stalled: AtomicBool::new(false),
@@ -181,6 +184,11 @@ impl<D: Database> Session<'_, D> {
     pub(super) fn finish<T>(mut self, result: sqlx::Result<T>) -> Result<T, StoreError> {
         self.outcome = Some(result.as_ref().map(drop).map_err(Class::from_error));
         result.map_err(to_store_error)
+    }
+
+    /// Ends a read from a demoted server, and closes the connections to it.
+    pub(super) fn leave_server(mut self) {
+        self.outcome = Some(Err(Class::Demoted));
     }
 
     /// Closes the pool's idle connections, which lead to the same server as this one.

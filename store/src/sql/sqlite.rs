@@ -16,6 +16,9 @@ const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";
 
 const ROW_BYTES: &str = "length(id) + length(value)";
 
+/// A file has no failover.
+const IF_READ_ONLY: &str = "WHERE 0";
+
 const ON_CONFLICT: &str = " ON CONFLICT (id) DO UPDATE \
     SET value = excluded.value, codec = excluded.codec, expires_at = excluded.expires_at";
 

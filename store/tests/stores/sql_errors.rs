@@ -8,11 +8,12 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use weft_store::presets::PresetError;
 use weft_store::{Store, TableError};
+use weft_test_support::postgres::Postgres;
 use weft_test_support::proxy::Proxy;
 
 use crate::adapters::{
-    DEADLINE, Sql, assert_permanent, assert_transient, eventually, get, pool, put, sqlite_options,
-    sqlite_pool,
+    DEADLINE, Sql, assert_permanent, assert_transient, eventually, get, pool, put, scan_all,
+    sqlite_options, sqlite_pool,
 };
 use crate::servers::{Kind, Server};
 
@@ -139,6 +140,76 @@ async fn failover_on_mariadb_replaces_connections_to_the_demoted_primary() {
     proxy.redirect(new.port());
     roots[0].run("SET GLOBAL read_only = ON").await;
     check_failover(store, &roots[1]).await;
+}
+
+/// Checks that no read returns the data of a server that `demote` has made read-only.
+async fn check_readers<D: sqlx::Database>(kind: Kind, demote: &str, is_demoted: &str)
+where
+    sqlx::Pool<D>: Sql,
+{
+    let (old, new) = tokio::join!(Server::start(kind), Server::start(kind));
+    let proxy = Proxy::start(old.port()).await;
+    let open = async |url: String| {
+        let database = pool::<D>(&url, 4).await;
+        let store = database.open("moved").await.expect("a valid table");
+        fill(&database).await;
+        (database, store)
+    };
+    let (shared, reader) = open(old.url_at(proxy.port())).await;
+    let (admin, scanner) = open(old.url_at(proxy.port())).await;
+    open(new.url()).await.1.write(&[put("a", "2")]).await.expect("a write");
+    assert_eq!(get(&reader, "a").await, None);
+    let in_use = shared.acquire().await.expect("a connection");
+
+    for statement in demote.split(';') {
+        admin.run(statement).await;
+    }
+    // A new connection shows that the server has passed the setting on to all the others.
+    let is_demoted = async || pool::<D>(&old.url(), 1).await.number(is_demoted).await == 1;
+    eventually("the server is read-only", is_demoted).await;
+    proxy.redirect(new.port());
+    assert_eq!(scan_all(&scanner).await.0, [b"a"]);
+    let read = async || assert_eq!(get(&reader, "a").await.as_deref(), Some("2"));
+    tokio::join!(read(), read(), read());
+    drop(in_use);
+    for _ in 0..8 {
+        read().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failover_moves_a_reader_on_postgres() {
+    let demote = "ALTER SYSTEM SET default_transaction_read_only = on; SELECT pg_reload_conf()";
+    let is_demoted = "SELECT current_setting('transaction_read_only')::bool::int::bigint";
+    check_readers::<sqlx::Postgres>(Kind::Postgres, demote, is_demoted).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failover_moves_a_reader_on_mariadb() {
+    let is_demoted = "SELECT CAST(@@read_only AS SIGNED)";
+    check_readers::<sqlx::MySql>(Kind::MariaDb, "SET GLOBAL read_only = ON", is_demoted).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failover_moves_a_reader_off_a_standby_only_when_its_address_moves() {
+    let primary = Postgres::primary();
+    let writable: PgPool = pool(&primary.url(), 1).await;
+    let writer = writable.open("moved").await.expect("a new table");
+    let standby = primary.standby(Duration::from_secs(3_600));
+    writer.write(&[put("a", "1")]).await.expect("a write");
+    let port = pool::<sqlx::Postgres>(&standby.url(), 1).await.connect_options().get_port();
+    let proxy = Proxy::start(port).await;
+    let url = standby.url().replace(&port.to_string(), &proxy.port().to_string());
+    let database: PgPool = pool(&url, 1).await;
+    let reader = database.open("moved").await.expect("a standby has the table too");
+
+    let backend = || database.number("SELECT pg_backend_pid()::bigint");
+    let before = backend().await;
+    assert_eq!(get(&reader, "a").await, None);
+    assert_eq!(get(&reader, "").await, None);
+    assert_eq!(backend().await, before, "a pool that is meant for a standby keeps its connections");
+    proxy.redirect(writable.connect_options().get_port());
+    eventually("the reader moves", async || get(&reader, "a").await.is_some()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
