@@ -25,6 +25,7 @@ const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 ///
 /// The credentials end at the last `@`. `%XX` escapes are decoded everywhere but in hosts. A scheme
 /// that ends in `+tls` selects TLS, as do `rediss` and `tls`, which are `redis+tls` and `nats+tls`.
+/// `valkey` and `valkeys` mean the same as `redis` and `rediss`.
 ///
 /// | Option | Meaning |
 /// | --- | --- |
@@ -179,7 +180,7 @@ impl ServerUrl {
     #[must_use]
     pub fn product(&self) -> &str {
         match self.scheme.split('+').next().unwrap_or_default() {
-            "rediss" => "redis",
+            "rediss" | "valkey" | "valkeys" => "redis",
             "tls" => "nats",
             product => product,
         }
@@ -193,7 +194,7 @@ impl ServerUrl {
     /// Returns `true` if the scheme selects TLS.
     #[must_use]
     pub fn uses_tls(&self) -> bool {
-        self.scheme.split('+').any(|part| ["tls", "rediss", "https"].contains(&part))
+        self.scheme.split('+').any(|part| ["tls", "rediss", "valkeys", "https"].contains(&part))
     }
 
     /// Returns the user name, which some servers take as a secret token.
