@@ -38,8 +38,6 @@ pub enum PresetError {
 /// Their keys start with `CLUSTER:shared:`, as those of [`weft_store::presets::redis`] do, or with
 /// `{CLUSTER}:shared:` on a Redis Cluster, which puts them all in one slot.
 ///
-/// On a Cluster, the store reads the password and certificate files only once.
-///
 /// ```no_run
 /// # async fn example(key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {
 /// use weft_broker::presets::redis_eventual;
@@ -67,7 +65,7 @@ pub async fn redis_eventual<V: Clone + Send + Sync + 'static>(
     let cache = mesh.cache_builder("shared");
     let is_cluster = url.variants().any(|variant| variant == "cluster");
     let shared = if is_cluster {
-        let connection = crate::redis::connect(&url).await?;
+        let connection = crate::redis::Reconnecting::connect(url).await?;
         let store = RedisStore::new(connection, format!("{{{cluster}}}:shared:"));
         StoredCache::builder(cache, store, codec).build()?
     } else {

@@ -32,6 +32,10 @@ const NAMESPACE_BYTES_MAX: usize = 64;
 /// Each lock is renewed four times per time to live. There are no elections or lock values. A
 /// dropped guard is released in the background, so call `release` before the process exits.
 ///
+/// The connection is replaced every five seconds, so that locks follow the URL to a new server.
+/// With Sentinel, each grant, renewal and release also asks a Sentinel whether the server is still
+/// the primary, and all locks are renewed as soon as the client has moved to another one.
+///
 /// Redis must be version 5 or newer, and allow `EVAL`, `GET`, `SET`, `DEL`, `PEXPIRE` and `TIME` on
 /// `weft:lock:*`. A lock uses the keys `weft:lock:v1:{NAMESPACE:NAME}:owner` and `...:token`, and
 /// the second expires a day after the last grant. The token is the server's time in microseconds,

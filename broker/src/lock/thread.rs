@@ -47,7 +47,7 @@ impl Handle {
                     let (clock, rng) = (Clock::new(LockKeeper::now), fastrand::Rng::new());
                     let client = Client::new(address, connect, Timing::new(ttl), clock, rng);
                     let _ = report.send(client.connect().await);
-                    serve(&client, receiver).await;
+                    client.following(serve(&client, receiver)).await;
                 }),
                 Err(error) => drop(report.send(Err(cannot_start(error)))),
             }

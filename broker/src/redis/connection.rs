@@ -36,11 +36,15 @@ enum Route {
 }
 
 /// Connects within the current runtime. This ignores `+streams` and unknown options; see
-/// [`check_url`](super::check_url).
-#[cfg(feature = "locks")]
-pub(crate) async fn connect(url: &ServerUrl) -> Result<Connection, BrokerError> {
+/// [`check_url`](super::check_url). Also returns the Sentinel that named the server, if any.
+#[cfg(any(feature = "locks", feature = "presets"))]
+pub(crate) async fn connect(
+    url: &ServerUrl,
+) -> Result<(Connection, Option<super::sentinel::Sentinel>), BrokerError> {
     let target = Target::new(url.clone())?;
-    open(node::find(&target).await?, target).await
+    let mut node = node::find(&target).await?;
+    let sentinel = node.sentinel.take();
+    Ok((open(node, target).await?, sentinel))
 }
 
 /// Connects, and also returns what [`identify`] would for the server.

@@ -2,8 +2,12 @@
 
 mod connection;
 mod errors;
+mod membership;
 mod node;
 mod pubsub;
+#[cfg(feature = "presets")]
+mod reconnecting;
+mod sentinel;
 mod streams;
 mod target;
 
@@ -15,6 +19,10 @@ pub(crate) use self::connection::{Connection, connect_and_identify, identify};
 pub(crate) use self::errors::classify;
 #[cfg(feature = "presets")]
 pub(crate) use self::node::find_primary;
+#[cfg(feature = "presets")]
+pub(crate) use self::reconnecting::Reconnecting;
+#[cfg(feature = "locks")]
+pub(crate) use self::sentinel::Sentinel;
 pub(crate) use self::target::check_url;
 use self::target::{Target, Topology};
 use crate::ServerUrl;
@@ -97,7 +105,7 @@ impl Broker for RedisBroker {
     async fn run(&self, session: &Session) -> Result<(), BrokerError> {
         let node = node::find(&self.target).await?;
         match self.transport {
-            Transport::PubSub => pubsub::run(node, session).await,
+            Transport::PubSub => pubsub::run(&self.target, node, session).await,
             Transport::Streams { maxlen } => {
                 streams::run(&self.target, node, session, maxlen).await
             }

@@ -11,6 +11,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, RedisConnectionInfo, RedisResult, Value, cmd};
 
 use super::errors::classify;
+use super::sentinel::Sentinel;
 use super::target::{Address, Target, Topology};
 use crate::BrokerError;
 
@@ -25,6 +26,12 @@ pub(super) struct Node {
     /// Opens further connections to the server.
     pub(super) client: Client,
     pub(super) connection: MultiplexedConnection,
+    /// The Sentinel that named this server.
+    #[cfg_attr(
+        not(any(feature = "locks", feature = "presets")),
+        expect(dead_code, reason = "only `connect` reads it")
+    )]
+    pub(super) sentinel: Option<Sentinel>,
 }
 
 /// The reply to `HELLO`, which needs no permission. It is empty for a server without that command.
@@ -59,22 +66,38 @@ impl Hello {
     }
 }
 
-/// Connects to the primary, or to any node of a cluster.
+/// Connects to the primary, or to any member of a cluster.
 pub(super) async fn find(target: &Target) -> Result<Node, BrokerError> {
     let attempt = |seed| async move {
         match &target.topology {
-            Topology::Standalone | Topology::Cluster => open(target, seed).await,
+            Topology::Standalone => Ok((open(target, seed).await?, true)),
+            Topology::Cluster => {
+                let node = open(target, seed).await?;
+                let mut connection = node.connection.clone();
+                connection.set_response_timeout(CONNECT_TIMEOUT);
+                Ok((node, target.membership.knows_slots(&mut connection).await? != Some(false)))
+            }
             Topology::Sentinel { primary } => {
-                open(target, ask_sentinel(target, seed, primary).await?).await
+                let sentinel = ask_sentinel(target, seed, primary).await?;
+                let mut node = open(target, sentinel.primary.clone()).await?;
+                node.sentinel = Some(sentinel);
+                Ok((node, true))
             }
         }
     };
     let mut attempts: FuturesUnordered<_> = target.seeds().into_iter().map(attempt).collect();
-    let mut errors = Vec::new();
+    let (mut errors, mut empty_node) = (Vec::new(), None);
     while let Some(result) = attempts.next().await {
         match result {
-            Ok(node) => return Ok(node),
+            Ok((node, true)) => return Ok(node),
+            Ok((node, false)) => empty_node = Some(node),
             Err(error) => errors.push(error),
+        }
+    }
+    if let Some(node) = empty_node {
+        match target.membership.accept_empty_node() {
+            Ok(()) => return Ok(node),
+            Err(error) => errors.insert(0, error),
         }
     }
     // A wrong password explains more than a seed that is down.
@@ -101,15 +124,22 @@ pub(super) async fn open(target: &Target, address: Address) -> Result<Node, Brok
     Err(BrokerError::misconfigured(problem))
 }
 
-/// Fails when the server becomes a replica. `FAILOVER` does that without closing connections.
-pub(super) async fn watch_role(mut connection: MultiplexedConnection) -> Result<(), BrokerError> {
+/// Fails when the server becomes a replica or leaves its cluster. Neither closes connections.
+pub(super) async fn watch_role(
+    target: &Target,
+    mut connection: MultiplexedConnection,
+) -> Result<(), BrokerError> {
+    let mut checks_membership = target.topology == Topology::Cluster;
     loop {
         tokio::time::sleep(ROLE_INTERVAL).await;
         Hello::query(&mut connection).await.map_err(classify)?.check_role()?;
+        if checks_membership {
+            checks_membership = target.membership.check(&mut connection).await?;
+        }
     }
 }
 
-async fn ask_sentinel(target: &Target, seed: Address, name: &str) -> Result<Address, BrokerError> {
+async fn ask_sentinel(target: &Target, seed: Address, name: &str) -> Result<Sentinel, BrokerError> {
     // A Sentinel often has no password although its primary does, and then refuses `AUTH`.
     let greeted = match greet(target, seed.clone(), RedisConnectionInfo::default()).await? {
         Ok(greeted) => Ok(greeted),
@@ -128,15 +158,7 @@ async fn ask_sentinel(target: &Target, seed: Address, name: &str) -> Result<Addr
         ));
     }
     sentinel.connection.set_response_timeout(CONNECT_TIMEOUT);
-    let mut query = cmd("SENTINEL");
-    query.arg("GET-MASTER-ADDR-BY-NAME").arg(name);
-    let address: Option<Address> =
-        query.query_async(&mut sentinel.connection).await.map_err(classify)?;
-    address.ok_or_else(|| {
-        BrokerError::misconfigured(format_args!(
-            "the Sentinel knows no primary named {name:?}; use the name from its `sentinel monitor`"
-        ))
-    })
+    Sentinel::ask(sentinel.connection, name).await
 }
 
 /// Connects and sends `HELLO`. The inner error is the server's refusal of `login`.
@@ -152,7 +174,7 @@ async fn greet(
     };
     let (cause, is_refused) = match tokio::time::timeout(CONNECT_TIMEOUT, greeting).await {
         Ok(Ok((connection, hello))) => {
-            return Ok(Ok((Node { address, client, connection }, hello)));
+            return Ok(Ok((Node { address, client, connection, sentinel: None }, hello)));
         }
         Ok(Err(error)) if !error.is_io_error() => return Ok(Err(error)),
         Ok(Err(error)) => (error.to_string(), error.is_connection_refusal()),

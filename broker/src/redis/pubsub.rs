@@ -10,14 +10,15 @@ use weft::broker::{BrokerError, Message, Session};
 
 use super::errors::classify;
 use super::node::{Node, watch_role};
+use super::target::Target;
 
 const PUBLISH: &str = "PUBLISH";
 
-pub(super) async fn run(node: Node, session: &Session) -> Result<(), BrokerError> {
+pub(super) async fn run(target: &Target, node: Node, session: &Session) -> Result<(), BrokerError> {
     let mut subscriber = node.client.get_async_pubsub().await.map_err(classify)?;
     subscriber.subscribe(session.channels()).await.map_err(classify)?;
     tokio::select! {
-        result = watch_role(node.connection.clone()) => result,
+        result = watch_role(target, node.connection.clone()) => result,
         result = publish(node.connection, session) => result,
         // The client's task fills an unbounded queue. Tokio's budget would let this take only 128
         // messages for each turn of that task, which can add thousands.

@@ -88,6 +88,7 @@ pub(super) async fn run(
     // A blocked `XREAD` holds up every other command on its connection.
     let reader = node::open_connection(&node.client).await.map_err(classify)?;
     tokio::select! {
+        result = node::watch_role(target, node.connection.clone()) => result,
         result = append(node.connection, session, maxlen) => result,
         result = read(reader, session, cursors) => result,
     }

@@ -1,5 +1,7 @@
 //! [`Target`]: the meaning of a [`ServerUrl`] for Redis.
 
+use std::sync::Arc;
+
 use redis::io::tcp::TcpSettings;
 use redis::{
     Client, ClientTlsConfig, ConnectionAddr, IntoConnectionInfo as _, RedisConnectionInfo,
@@ -7,6 +9,7 @@ use redis::{
 };
 
 use super::errors::classify;
+use super::membership::Membership;
 use crate::{BrokerError, ServerUrl, tls};
 
 const REDIS_PORT: u16 = 6379;
@@ -28,6 +31,7 @@ pub(super) enum Topology {
 pub(super) struct Target {
     pub(super) url: ServerUrl,
     pub(super) topology: Topology,
+    pub(super) membership: Arc<Membership>,
     database: u32,
 }
 
@@ -80,7 +84,7 @@ impl Target {
         let database = if database.is_empty() { Ok(0) } else { database.parse() };
         let database =
             database.map_err(|_| invalid("the database is not a number; write it like /0"))?;
-        Ok(Self { url, topology, database })
+        Ok(Self { membership: Arc::new(Membership::new(&url)), url, topology, database })
     }
 
     /// Returns the addresses in the URL.

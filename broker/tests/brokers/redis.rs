@@ -1,5 +1,7 @@
 //! Tests of `RedisBroker` against redis-server: standalone, as a cluster and behind a Sentinel.
 
+mod removed_node;
+
 use std::fs;
 use std::process::{Command, Output};
 
@@ -7,13 +9,15 @@ use futures_util::stream::{self, BoxStream, StreamExt as _};
 use redis::aio::MultiplexedConnection;
 use redis::streams::StreamReadReply;
 use redis::{AsyncConnectionConfig, Client, cmd};
-use weft::{Cache, Mesh, StartError};
-use weft_broker::{DynBroker, RedisBroker, from_url};
+use weft::{Cache, Mesh, Raw, StartError};
+use weft_broker::presets::redis_eventual;
+use weft_broker::{DynBroker, Locks, RedisBroker, from_url};
 use weft_test_support::certificates::Certificates;
 use weft_test_support::servers::Server;
 use weft_test_support::{ports, wait_until, wait_until_async};
 
 use crate::access::{SECRET, assert_accepted, assert_invalid, assert_refused};
+use crate::deployment::{Deployment, retry};
 use crate::suite::{Fixture, TIMEOUT, broker_status, filled, keys, wait_until_gone};
 
 /// The rules that docs/guide/brokers.md documents.
@@ -343,8 +347,8 @@ async fn streams_expire_and_survive_ids_that_go_back() {
 }
 
 /// Starts three primaries that share the slots.
-fn start_cluster(certificates: &Certificates) -> [Redis; 3] {
-    let nodes = ["0 5460", "5461 10922", "10923 16383"].map(|slots| {
+fn start_cluster(certificates: &Certificates, ranges: [&str; 3]) -> [Redis; 3] {
+    let nodes = ranges.map(|slots| {
         let bus = ports::reserve().port();
         let arguments = format!("--cluster-enabled yes --cluster-port {bus}");
         let node = Redis::secure(certificates, &arguments);
@@ -366,7 +370,7 @@ fn start_cluster(certificates: &Certificates) -> [Redis; 3] {
 #[tokio::test]
 async fn cluster_carries_both_transports_through_a_slot_move_and_a_dead_node() {
     let certificates = Certificates::generate();
-    let mut nodes = start_cluster(&certificates);
+    let mut nodes = start_cluster(&certificates, ["0 5460", "5461 10922", "10923 16383"]);
     nodes.iter().for_each(|node| node.add_user("pubsub", PUBSUB_RULE));
     nodes.iter().for_each(|node| node.add_user("streams", STREAMS_RULE));
     let url = |scheme: &str, user: &str, hosts: &str| {
@@ -532,6 +536,26 @@ async fn wrong_certificates_and_ports_are_explained() {
     )
     .await;
     assert_accepted(&format!("{base}?{options}")).await;
+}
+
+#[tokio::test]
+async fn valkey_schemes_serve_brokers_locks_sinks_and_stores() {
+    let certificates = Certificates::generate();
+    for redis in [
+        Deployment::redis(),
+        Deployment::redis_with_tls(&certificates),
+        Deployment::redis_cluster(),
+    ] {
+        let url = redis.url.replacen("redis", "valkey", 1);
+        assert_accepted(&url.replace("://", "+streams://")).await;
+        weft_broker::sink::from_url(&url, "pages:").unwrap();
+        let locks = retry(async || Locks::connect(&url, "shop").await, |_| true).await;
+        assert!(locks.lock("backup").timeout(TIMEOUT).acquire().await.unwrap().is_held());
+        let preset = async || redis_eventual("shop", &url, weft::new_key().unwrap(), Raw).await;
+        let (_mesh, shared) = retry(preset, |_| true).await;
+        shared.put("greeting", "hello".to_owned()).await.unwrap();
+    }
+    weft_broker::sink::from_url("valkeys+sentinel+streams://127.0.0.1/main?stream=a", "").unwrap();
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 use weft::broker::BrokerError;
 use weft::strong::{Error, LockGuard, LockKeeper, Outage};
@@ -81,9 +81,18 @@ impl<S: Server + 'static> Client<S> {
         self.link.call(self.timing.answer_timeout, async |_| Ok(())).await
     }
 
+    /// Runs `work`, and meanwhile follows the URL to whichever server it leads to.
+    pub(crate) async fn following<T>(&self, work: impl Future<Output = T>) -> T {
+        tokio::select! {
+            biased;
+            output = work => output,
+            never = self.link.follow_url() => match never {},
+        }
+    }
+
     /// Serves a request until it has failed, or its lock is released or lost.
     pub(crate) async fn serve(&self, request: Request) {
-        let is_in_doubt = Cell::new(false);
+        let (is_in_doubt, failovers) = (Cell::new(false), self.link.failovers());
         let outcome = self.acquire(&request, &is_in_doubt).await;
         let Request { claim, timeout, reply, .. } = request;
         let Ok(Some((token, sent))) = outcome else {
@@ -103,7 +112,7 @@ impl<S: Server + 'static> Client<S> {
             biased;
             () = keeper.release_requested() => self.release(&claim, timeout).await,
             // A lost lock is left to expire, which gives its holder the margin to stop.
-            () = self.keep(&claim, &keeper, sent) => Ok(()),
+            () = self.keep(&claim, &keeper, sent, failovers) => Ok(()),
         };
         keeper.end(result);
     }
@@ -141,12 +150,27 @@ impl<S: Server + 'static> Client<S> {
     }
 
     /// Renews the lock until it is lost.
-    async fn keep(&self, claim: &Claim, keeper: &LockKeeper, mut confirmed: Duration) {
+    async fn keep(
+        &self,
+        claim: &Claim,
+        keeper: &LockKeeper,
+        mut confirmed: Duration,
+        mut failovers: watch::Receiver<()>,
+    ) {
         loop {
+            let renewal = async {
+                tokio::select! {
+                    biased;
+                    // The new primary may not have received the lock.
+                    Ok(()) = failovers.changed() => {}
+                    () = self.clock.sleep_until(confirmed + self.timing.renewal_interval) => {}
+                }
+                self.renew(claim).await
+            };
             let renewed = tokio::select! {
                 biased;
                 () = self.clock.sleep_until(confirmed + self.timing.validity) => None,
-                renewed = self.renew(claim, confirmed + self.timing.renewal_interval) => renewed,
+                renewed = renewal => renewed,
             };
             match renewed {
                 Some(sent) if keeper.extend(sent + self.timing.validity) => confirmed = sent,
@@ -155,10 +179,9 @@ impl<S: Server + 'static> Client<S> {
         }
     }
 
-    /// Retries a renewal from `start` on until the server answers. Returns the time before the
+    /// Retries a renewal until the server answers. Returns the time before the
     /// successful request was sent, or `None` if the server refused.
-    async fn renew(&self, claim: &Claim, start: Duration) -> Option<Duration> {
-        self.clock.sleep_until(start).await;
+    async fn renew(&self, claim: &Claim) -> Option<Duration> {
         let attempt = async |server: &S| {
             let sent = self.clock.now();
             Ok(server.renew(claim).await?.then_some(sent))

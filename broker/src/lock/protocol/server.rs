@@ -23,4 +23,9 @@ pub(crate) trait Server {
 
     /// Frees the lock if the owner has it.
     async fn release(&self, claim: &Claim) -> Result<(), BrokerError>;
+
+    /// Returns the server's host and port, if a failover changes them.
+    fn primary(&self) -> Option<&(String, u16)> {
+        None
+    }
 }

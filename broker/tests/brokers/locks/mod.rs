@@ -3,3 +3,4 @@
 mod common;
 mod nats;
 mod redis;
+mod switchover;

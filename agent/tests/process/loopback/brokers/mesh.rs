@@ -121,6 +121,25 @@ fn agents_start_unready_during_an_outage() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
+fn cluster_user_that_cannot_list_slots_works_with_a_warning() {
+    let bus = weft_test_support::ports::reserve().port();
+    let arguments = format!(
+        "--cluster-enabled yes --cluster-port {bus} --user ann on >{SECRET} &weft.* +publish \
+         +subscribe"
+    );
+    let server = Server::redis(&Vec::from_iter(arguments.split(' ')));
+    let url = format!("valkey+cluster://ann:{SECRET}@{}", server.addr());
+    let agents = ["a", "b"].map(|name| Agent::start(broker_agent(name, &url)));
+    let warnings = || agents[0].log().matches("add +cluster|slots").count();
+    wait_until("the agent warns", TIMEOUT, || warnings() > 0);
+    wait_for_agreement(&agents);
+    publish_on_all(&agents, "key", 10);
+    wait_for_convergence(&agents, 20, TIMEOUT);
+    assert_eq!(warnings(), 1);
+}
+
+#[test]
 fn agent_that_never_reached_its_broker_reports_its_records_at_exit() {
     let url = format!("redis://{}", weft_test_support::ports::reserve());
     let agent = Agent::start(broker_agent("a", &url));

@@ -3,6 +3,7 @@
 //! Faults end at [`HEALED`]. Safety is checked throughout, and progress from [`CALM`] on.
 
 mod checker;
+mod failover;
 mod model;
 
 use std::ops::Range;
@@ -71,8 +72,8 @@ async fn run_process<S: Server + 'static>(
     let connect = move || Connection::open(Rc::clone(&network)).map(move |result| result.map(wrap));
     let rng = fastrand::Rng::with_seed(world.draw(0..u32::MAX).into());
     let client = Client::new("model".to_owned(), connect, timing, clock, rng);
-    let mut tasks =
-        pin!(join(run_task(world, checker, &client), run_task(world, checker, &client)));
+    let tasks = join(run_task(world, checker, &client), run_task(world, checker, &client));
+    let mut tasks = pin!(client.following(tasks));
     for pause in pauses {
         tokio::select! {
             biased;
