@@ -24,7 +24,7 @@ use super::reloader::{Baseline, Reloader};
 use super::secrets::{Secrets, read_secrets};
 use super::shutdown::{Stop, shut_down};
 use super::signals::{self, Signals};
-use super::{about, sidecar, snapshot_dir, watchdog};
+use super::{about, sidecar, snapshot_dir, startup, watchdog};
 use crate::config::{
     AgentConfig, HttpListen, LinkKeys, SettingArgs, check_strong_dir, load_sources, sources,
 };
@@ -168,14 +168,14 @@ async fn run_peer(
                 let flag = if is_broker { "--gateway-broker" } else { "--gateway" };
                 Stop::Failed(format!("cannot start the gateway: {error}{cause}; see {flag}"))
             }
-            problem = supervise(&config, &mesh, &namespaces, resp.as_deref()) => Stop::Failed(problem),
+            problem = supervise(&config, &admin, &namespaces, resp.as_deref()) => Stop::Failed(problem),
         };
         let outcome =
             shut_down(stop, &mesh, resp.as_deref(), stop_sinks, &namespaces, &mut signals).await;
         control.report_left(outcome.response(&mesh));
         // A client that has not read its response by then sees the connection close.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, admin.drain()).await;
-        outcome.result
+        outcome.into_exit()
     };
     tokio::select! {
         () = server => unreachable!("the server runs until it is dropped"),
@@ -316,29 +316,31 @@ fn log_startup(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>)
 /// server fails.
 async fn supervise(
     config: &AgentConfig,
-    mesh: &Mesh,
+    admin: &Admin,
     namespaces: &Namespaces,
     server: Option<&Server>,
 ) -> String {
-    let Some(server) = server else { match notify_when_ready(mesh, namespaces).await {} };
-    let start = async {
-        match sidecar::load(server, &config.resp.databases(), namespaces).await {
-            Ok(()) => match notify_when_ready(mesh, namespaces).await {},
-            Err(problem) => problem,
+    let become_ready = async {
+        if let Some(server) = server {
+            sidecar::load(server, &config.resp.databases(), namespaces).await?;
         }
+        if !admin.mesh().ready().await {
+            return std::future::pending().await;
+        }
+        namespaces.wait_synchronised().await;
+        Ok::<(), String>(())
     };
+    let start = async {
+        if let Err(problem) = startup::report_during(admin, become_ready).await {
+            return problem;
+        }
+        info!("ready");
+        notify("READY=1");
+        std::future::pending().await
+    };
+    let Some(server) = server else { return start.await };
     tokio::select! {
         problem = start => problem,
         () = server.closed() => "the Redis-protocol server stopped unexpectedly".to_owned(),
     }
-}
-
-/// Notifies systemd once the peer is ready. Never returns.
-async fn notify_when_ready(mesh: &Mesh, namespaces: &Namespaces) -> Infallible {
-    if mesh.ready().await {
-        namespaces.wait_synchronised().await;
-        info!("ready");
-        notify("READY=1");
-    }
-    std::future::pending().await
 }

@@ -51,6 +51,7 @@ mod signals;
 #[cfg(feature = "brokers")]
 mod sinks;
 mod snapshot_dir;
+mod startup;
 mod status;
 #[cfg(feature = "strong")]
 mod strong;

@@ -9,9 +9,16 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
+
+/// Returns whether a service manager listens for notifications.
+pub(super) fn is_managed() -> bool {
+    std::env::var_os(SOCKET_VARIABLE).is_some()
+}
+
 /// Sends `state`, such as `READY=1`.
 pub(super) fn notify(state: &str) {
-    let Some(target) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let Some(target) = std::env::var_os(SOCKET_VARIABLE) else { return };
     if let Err(error) = send(&target, state) {
         tracing::warn!(%error, state, "cannot notify systemd");
     }

@@ -11,7 +11,7 @@ use weft::{LeaveReport, Mesh};
 use weft_resp::Server;
 
 use super::exit::{self, AGENT, Failure, INTERRUPTED};
-use super::notify::notify;
+use super::notify::{is_managed, notify};
 use super::signals::Signals;
 use crate::http::Namespaces;
 use crate::http::types::{LeaveResponse, SCHEMA};
@@ -42,11 +42,26 @@ pub(super) enum Stop {
 /// The result of a shutdown.
 pub(super) struct Outcome {
     /// A success only if every snapshot file is up to date, and no peer may have missed a record.
-    pub(super) result: Result<ExitCode, Failure>,
+    result: Result<ExitCode, Failure>,
     departure: Departure,
+    was_requested: bool,
 }
 
 impl Outcome {
+    /// Returns the result of the process.
+    ///
+    /// systemd would undo a requested leave that fails, by restarting the agent. The failure then
+    /// goes only to the log and to the client.
+    pub(super) fn into_exit(self) -> Result<ExitCode, Failure> {
+        if !(self.was_requested && is_managed()) {
+            return self.result;
+        }
+        if let Err(failure) = self.result {
+            error!("{}", failure.message);
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
     /// Returns the response for `weft leave`.
     pub(super) fn response(&self, mesh: &Mesh) -> LeaveResponse {
         let failure = self.result.as_ref().err().map(|failure| failure.message.clone());
@@ -83,6 +98,7 @@ pub(super) async fn shut_down(
     signals: &mut Signals,
 ) -> Outcome {
     let mut problems = Vec::new();
+    let was_requested = matches!(stop, Stop::Request);
     match stop {
         Stop::Signal(signal) => info!(signal, "leaving"),
         Stop::Request => info!("leaving at the request of a client"),
@@ -130,7 +146,7 @@ pub(super) async fn shut_down(
         (true, true) => Ok(exit::code(code)),
         (false, _) => Err(Failure::new(code, problems.join("; "))),
     };
-    Outcome { result, departure }
+    Outcome { result, departure, was_requested }
 }
 
 async fn save_and_leave(

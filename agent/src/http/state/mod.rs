@@ -199,7 +199,7 @@ impl Admin {
     }
 
     /// Returns the readiness checks that must pass before this peer receives traffic.
-    pub(super) fn gates(&self) -> Vec<Gate> {
+    pub(crate) fn gates(&self) -> Vec<Gate> {
         let gates = self.mesh.gates();
         let resp = self.resp_status().map(|status| status.gate());
         gates.into_iter().map(Gate::from).chain(self.namespaces.gate()).chain(resp).collect()
@@ -208,7 +208,7 @@ impl Admin {
     /// Asks the event loop to refresh the mesh status.
     ///
     /// Returns `false` if the loop times out or has stopped, in which case the status is stale.
-    pub(super) async fn refresh(&self) -> bool {
+    pub(crate) async fn refresh(&self) -> bool {
         self.refresh_if_older_than(Duration::ZERO).await
     }
 

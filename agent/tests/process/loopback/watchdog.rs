@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use weft_test_support::wait_until;
 
 use crate::agents::{Agent, AgentSpec};
-use crate::support::{TIMEOUT, loopback_agent, weft_at};
+use crate::support::{TIMEOUT, loopback_agent, wait_for_agreement, weft_at};
 
 const PING: &str = "WATCHDOG=1";
 
@@ -23,6 +23,11 @@ impl Supervisor {
         let socket = UnixDatagram::bind(dir.path().join("notify")).expect("bind");
         socket.set_nonblocking(true).expect("set the mode");
         Self { socket, dir }
+    }
+
+    /// Describes an agent without a watchdog.
+    fn unwatched_agent(&self) -> AgentSpec {
+        self.agent().env([("WATCHDOG_PID".to_owned(), std::process::id().to_string())])
     }
 
     /// Describes an agent that pings five times a second.
@@ -111,8 +116,7 @@ fn watchdog_of_another_process_is_ignored_and_other_messages_are_sent() {
     let supervisor = Supervisor::new();
     let file = supervisor.dir.path().join("weft.toml");
     fs::write(&file, "").unwrap();
-    let parent = [("WATCHDOG_PID".to_owned(), std::process::id().to_string())];
-    let agent = Agent::start(supervisor.agent().env(parent).with("--config", file.display()));
+    let agent = Agent::start(supervisor.unwatched_agent().with("--config", file.display()));
     let mut messages = supervisor.wait_for("READY=1");
     for text in ["zone = 1", "zone = \"z\"", ""] {
         fs::write(&file, text).unwrap();
@@ -127,4 +131,33 @@ fn watchdog_of_another_process_is_ignored_and_other_messages_are_sent() {
     );
     let restart = "STATUS=restart required for zone";
     assert_eq!(messages, ["READY=1", &failure, restart, "STATUS=", "STOPPING=1"]);
+}
+
+#[test]
+fn start_timeout_is_extended_while_the_agent_waits_for_members() {
+    let supervisor = Supervisor::new();
+    let agent = Agent::start(supervisor.unwatched_agent().with("--min-members", 2));
+    let mut messages = supervisor.wait_for("STATUS=not ready: ");
+    messages.extend(supervisor.wait_for("EXTEND_TIMEOUT_USEC="));
+    assert!(messages.concat().contains("1 of 2") && !messages.concat().contains("READY=1"));
+    let _other = Agent::start(loopback_agent("other").with("--seed", agent.mesh()));
+    assert!(supervisor.wait_for("READY=1").ends_with(&["STATUS=".into(), "READY=1".into()]));
+}
+
+#[test]
+fn requested_leave_is_no_failure_to_systemd() {
+    let supervisor = Supervisor::new();
+    for (spec, code) in [(loopback_agent("plain"), 4), (supervisor.unwatched_agent(), 0)] {
+        let other = Agent::start(loopback_agent("other"));
+        let agents = [Agent::start(spec.with("--seed", other.mesh())), other];
+        wait_for_agreement(&agents);
+        let [agent, other] = agents;
+        other.pause();
+        agent.invalidate("users", &["1"]).unwrap();
+        supervisor.messages();
+        let (client_code, _, stderr) = weft_at(agent.http(), &["leave"]);
+        assert!(client_code == 4 && stderr.contains("no peer has confirmed"), "{stderr}");
+        wait_until("the loss is logged", TIMEOUT, || agent.log().contains("no peer has confirmed"));
+        assert_eq!(agent.wait_for_exit(TIMEOUT).code(), Some(code));
+    }
 }
