@@ -2,6 +2,7 @@
 //! bearer token.
 
 use std::io::{self, Read as _, Write as _};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -31,7 +32,7 @@ impl Connector for UnixConnector {
         for addr in details.addrs.iter() {
             let Some(local) = LocalSocket::of(*addr) else { continue };
             match connect(&local, remaining(details.timeout)?) {
-                Ok(stream) if is_agent(&local, &stream, addr.port()) => {
+                Ok(stream) if is_agent(&local, &stream, *addr) => {
                     found = Some(stream);
                     break;
                 }
@@ -61,38 +62,65 @@ fn connect(local: &LocalSocket, timeout: Option<Duration>) -> io::Result<UnixStr
 
 /// Returns whether `stream` is known not to lead to another user who poses as the agent.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only used on Linux"))]
-fn is_agent(local: &LocalSocket, stream: &UnixStream, port: u16) -> bool {
+fn is_agent(local: &LocalSocket, stream: &UnixStream, addr: SocketAddr) -> bool {
     match local {
         // Only this user can create a file in its directory.
         LocalSocket::File { .. } => true,
         #[cfg(target_os = "linux")]
-        LocalSocket::Abstract(_) => belongs_to_listener(stream, port),
+        LocalSocket::Abstract(_) => belongs_to_listener(stream, addr),
         #[cfg(not(target_os = "linux"))]
         LocalSocket::Abstract(_) => false,
     }
 }
 
-/// Returns whether the user at the other end of `stream` also listens on the TCP `port`.
+/// Returns whether the user at the other end of `stream` also listens on exactly the TCP `addr`.
 ///
 /// When an agent listens on all addresses, any user can bind this socket name, and would then
 /// receive the keys that clients send.
 #[cfg(target_os = "linux")]
-fn belongs_to_listener(stream: &UnixStream, port: u16) -> bool {
-    let Ok(peer) = rustix::net::sockopt::socket_peercred(stream) else { return false };
+fn belongs_to_listener(stream: &UnixStream, addr: SocketAddr) -> bool {
+    let Ok(peer) = peer_uid(stream) else { return false };
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
-    tables.iter().flatten().any(|table| listeners(table, port).any(|uid| uid == peer.uid.as_raw()))
+    tables.iter().flatten().any(|table| listeners(table, addr).any(|uid| uid == peer))
 }
 
-/// Returns the UIDs that listen on `port`, given the contents of `/proc/net/tcp` or `tcp6`.
+/// Returns the user at the other end of `stream`.
+///
+/// The kernel reports process ID 0 for a peer outside this PID namespace. Tokio's credentials can
+/// hold that, and those of rustix cannot.
 #[cfg(target_os = "linux")]
-fn listeners(table: &str, port: u16) -> impl Iterator<Item = u32> {
+fn peer_uid(stream: &UnixStream) -> io::Result<u32> {
+    let copy = stream.try_clone()?;
+    stream.set_nonblocking(true)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let credentials = {
+        let _context = runtime.enter();
+        tokio::net::UnixStream::from_std(copy).and_then(|copy| copy.peer_cred())
+    };
+    // Unlike a drop, this is allowed within another runtime.
+    runtime.shutdown_background();
+    stream.set_nonblocking(false)?;
+    Ok(credentials?.uid())
+}
+
+/// Returns the UIDs that listen on `addr`, given the contents of `/proc/net/tcp` or `tcp6`.
+#[cfg(target_os = "linux")]
+fn listeners(table: &str, addr: SocketAddr) -> impl Iterator<Item = u32> {
     const TCP_LISTEN: &str = "0A";
-    let port = format!(":{port:04X}");
+    let mut octets = match addr {
+        SocketAddr::V4(addr) => addr.ip().octets().to_vec(),
+        SocketAddr::V6(addr) => addr.ip().octets().to_vec(),
+    };
+    // The kernel prints each four bytes as a number in the host's byte order.
+    if cfg!(target_endian = "little") {
+        octets.chunks_mut(4).for_each(<[u8]>::reverse);
+    }
+    let addr = format!("{}:{:04X}", hex::encode_upper(octets), addr.port());
     table.lines().filter_map(move |line| {
         let mut fields = line.split_whitespace();
         let (local, state) = (fields.nth(1)?, fields.nth(1)?);
         let uid = fields.nth(3)?;
-        (local.ends_with(&port) && state == TCP_LISTEN).then(|| uid.parse().ok()).flatten()
+        (local == addr && state == TCP_LISTEN).then(|| uid.parse().ok()).flatten()
     })
 }
 
@@ -172,8 +200,12 @@ mod tests {
             "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid
    0: 0100007F:1F2C 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1000        0 1
    1: 0100007F:1F2C 0100007F:C001 01 00000000:00000000 00:00000000 00000000  1001        0 2
-   2: 00000000:1F2D 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 3";
-        let uids_on = |port| listeners(table, port).collect::<Vec<_>>();
-        assert_eq!((uids_on(7980), uids_on(7981), uids_on(7982)), (vec![1000], vec![0], vec![]));
+   2: 00000000:1F2D 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 3
+   3: 00000000000000000000000001000000:1F2D 0:0000 0A 0:0 00:00000000 00000000  1002        0 4";
+        let uids_on = |addr: &str| listeners(table, addr.parse().unwrap()).collect::<Vec<_>>();
+        assert_eq!(uids_on("127.0.0.1:7980"), [1000]);
+        assert_eq!(uids_on("[::1]:7981"), [1002]);
+        // The same port on another address proves nothing.
+        assert!(uids_on("127.0.0.1:7981").is_empty() && uids_on("127.0.0.1:7982").is_empty());
     }
 }
