@@ -1,5 +1,6 @@
 # Runs one Weft agent on each node. A pod in a namespace with the label weft-client=true reaches
-# its node's agent at redis://app:PASSWORD@weft-redis.weft:6380.
+# its node's agent at redis://app:PASSWORD@weft-redis.weft:6380. In a partition, both sides accept
+# writes. For locks that stay exclusive, add voters.yaml.
 #
 # Create a Secret with the cluster key, the admin interface's bearer token and the Redis users:
 #   (umask 077; weft keys new > key; weft keys new > token)
@@ -112,14 +113,12 @@ spec:
               value: "2"
             - name: WEFT_KEY_FILE
               value: "/etc/weft/key"
-            # Listens on the pod address so that the kubelet and Prometheus can connect.
+            # The kubelet and Prometheus use the pod address, and `kubectl port-forward` uses
+            # loopback. With IPv6, set "[::]:7980".
             - name: WEFT_HTTP
-              value: "$(POD_IP):7980"
+              value: "0.0.0.0:7980"
             - name: WEFT_HTTP_TOKEN_FILE
               value: "/etc/weft/token"
-            # For `kubectl exec POD -- weft members`.
-            - name: WEFT_AGENT
-              value: "http://$(POD_IP):7980"
             - name: WEFT_RESP
               value: "$(POD_IP):6380"
             - name: WEFT_RESP_USERS

@@ -21,7 +21,8 @@ spec:
   ports:
     - name: mesh
       port: 7946
-      targetPort: mesh
+      # Kubernetes 1.29 to 1.31 omit a pod from the Endpoints if this names a sidecar's port.
+      targetPort: 7946
       protocol: UDP
 ---
 apiVersion: apps/v1

@@ -1,9 +1,19 @@
 # Runs the three voters of strong mode, in the mesh of daemonset.yaml. Apply that manifest first: it
 # creates the namespace, and shows how to create the Secret.
 #
-# A voter is ready only while the whole group is healthy, so a rolling update or a node drain stops
-# one voter at a time, and waits until it has caught up. If one voter is down, all three pods are
-# not ready, although the group still serves requests.
+# Then have the voters store a Redis database, and keep locks in that one. Choose an unused number,
+# because its present keys are no longer served. The agents restart, and then refuse FLUSHALL:
+#   kubectl -n weft set env daemonset/weft WEFT_RESP_STRONG_DATABASES=1
+#
+# A voter is ready only while the whole group is healthy. If one is down, all three pods are not
+# ready, although the group still serves requests.
+#
+# A rolling update waits for each voter to catch up, but stops the first even if another is down.
+# Change the pod template or restart the set only after this succeeds:
+#   kubectl -n weft exec weft-voter-0 -- weft check --strong
+#
+# While a voter is down, a node drain evicts no voter, not even that one. Delete the failed pod:
+#   kubectl -n weft delete pod weft-voter-N
 #
 # Do not change `replicas` without changing the group; see docs/operations/strong.md.
 apiVersion: v1
@@ -111,14 +121,12 @@ spec:
               value: "2"
             - name: WEFT_KEY_FILE
               value: "/etc/weft/key"
-            # Listens on the pod address so that the kubelet and Prometheus can connect.
+            # The kubelet and Prometheus use the pod address, and `kubectl port-forward` uses
+            # loopback. With IPv6, set "[::]:7980".
             - name: WEFT_HTTP
-              value: "$(POD_IP):7980"
+              value: "0.0.0.0:7980"
             - name: WEFT_HTTP_TOKEN_FILE
               value: "/etc/weft/token"
-            # For the readiness probe, and for `kubectl exec POD -- weft strong status`.
-            - name: WEFT_AGENT
-              value: "http://$(POD_IP):7980"
             - name: WEFT_LOG_FORMAT
               value: "json"
           ports:
@@ -186,6 +194,7 @@ metadata:
   name: weft-voter
   namespace: weft
 spec:
+  # Do not set unhealthyPodEvictionPolicy: AlwaysAllow, which would evict the two working voters.
   maxUnavailable: 1
   selector:
     matchLabels:

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use weft::Scope;
 pub(super) use weft::setting::value::{
-    address, bind, cluster, failure_detector, horizon, label, member_count, peer_name,
-    probe_interval, reachable, switch, without_scheme,
+    address, bind, cluster, failure_detector, horizon, label, member_count, probe_interval,
+    reachable, switch, without_scheme,
 };
 use weft::text::{excerpt, list, trim};
 use weft_proto::id::{Namespace, PeerName};
+use weft_proto::limits::PEER_NAME_BYTES_MAX;
 
 pub(super) const HTTP_PORT: u16 = 7980;
 const MIB: u64 = 1 << 20;
@@ -120,8 +121,22 @@ pub(super) fn namespace(text: &str) -> Result<String, String> {
     Namespace::new(text).map(|name| name.to_string()).map_err(|error| error.to_string())
 }
 
+/// Parses a peer name. One that is too long for the wire, but not for a host, node or pod, keeps its
+/// start and ends in a hash. Peers and voters know each other by the result, so it must not change.
+pub(super) fn peer_name(text: &str) -> Result<PeerName, String> {
+    const DNS_NAME_BYTES_MAX: usize = 253;
+    let is_long = (PEER_NAME_BYTES_MAX + 1..=DNS_NAME_BYTES_MAX).contains(&text.len());
+    if !is_long || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return weft::setting::value::peer_name(text);
+    }
+    // The wire protocol fixes this hash function.
+    let suffix = format!("-{:016x}", cluster("weft")?.key_hasher().hash(text.as_bytes()).0);
+    let start = &text[..PEER_NAME_BYTES_MAX - suffix.len()];
+    weft::setting::value::peer_name(&format!("{start}{suffix}"))
+}
+
 pub(super) fn voter(text: &str) -> Result<String, String> {
-    let name = PeerName::new(trim(text));
+    let name = peer_name(trim(text));
     name.map(|name| name.to_string()).map_err(|error| format!("{error}; separate names by commas"))
 }
 

@@ -149,22 +149,27 @@ fn assert_manifest_runs(manifest: &str) {
     let secrets = secrets(&source);
     let documents = Yaml::load_from_str(&source).expect("YAML");
     let container = weft_container(&documents);
-    let start_pod = |name, seed: SocketAddr| {
+    let start_pod = |name: &str, seed: SocketAddr| {
         let settings = pod_settings(container, name, &secrets, &source);
         assert!(settings["WEFT_RESP"].ends_with(":6380"), "the documented port");
         let args = ["--resp", "127.0.0.1:0", "--seed", &seed.to_string()];
         Pod { agent: start(&settings, &args), settings }
     };
-    let first = start_pod("pod-0", weft_test_support::ports::reserve());
+    // The names of nodes and pods have up to 253 bytes, and may differ only at the end.
+    let names = [0, 1].map(|ordinal| format!("{}{ordinal}", "pod.".repeat(61)));
+    let first = start_pod(&names[0], weft_test_support::ports::reserve());
     let alone = first.agent.get_unauthenticated("/readyz").expect_err("no peer").to_string();
     assert!(alone.contains("members"), "{alone}");
-    let second = start_pod("pod-1", first.agent.mesh());
+    let second = start_pod(&names[1], first.agent.mesh());
     let [mut writer, mut reader] = [&first, &second].map(|pod| {
         wait_for_probes(container, pod);
         let error = pod.agent.get_unauthenticated("/v1/status").expect_err("a token is required");
         assert!(error.to_string().contains("401"), "{error}");
         redis_client(pod)
     });
+    let name = |pod: &Pod| pod.agent.status().expect("fetch the status")["name"].to_string();
+    // A conflict between equal names would add a tilde and a number to one of them.
+    assert!(name(&first) != name(&second) && !(name(&first) + &name(&second)).contains('~'));
     writer.set("greeting", "hello").expect("write through a ready pod");
     wait_until("the value replicates", TIMEOUT, || {
         reader.get("greeting").expect("read through a ready pod").as_deref() == Some("hello")
@@ -187,7 +192,7 @@ fn redis_client(pod: &Pod) -> redis::Connection {
 
 #[cfg(feature = "strong")]
 #[test]
-fn stateful_set_is_ready_only_while_all_voters_run() {
+fn stateful_set_is_ready_only_while_all_voters_run_and_keeps_redis_locks() {
     let source = read("packaging/kubernetes/voters.yaml");
     let instructions = read("packaging/kubernetes/daemonset.yaml");
     let secrets = secrets(&instructions);
@@ -219,12 +224,96 @@ fn stateful_set_is_ready_only_while_all_voters_run() {
     }
     pods.iter().for_each(|pod| wait_for_probes(container, pod));
 
+    let agents = Yaml::load_from_str(&instructions).expect("YAML");
+    let (variable, database) = kubectl(&source, "set env daemonset/weft ").split_once('=').unwrap();
+    let nodes = ["a", "b"].map(|name| {
+        let mut settings = pod_settings(weft_container(&agents), name, &secrets, &instructions);
+        settings.insert(variable.to_owned(), database.to_owned());
+        let args = ["--resp", "127.0.0.1:0", "--seed", &pods[0].agent.mesh().to_string()];
+        Pod { agent: start(&settings, &args), settings }
+    });
+    nodes.iter().for_each(|node| wait_for_probes(weft_container(&agents), node));
+    let lock = |node: &Pod, name: &str| {
+        let mut client = redis_client(node);
+        redis::cmd("SELECT").arg(database).exec(&mut client).expect("select the database");
+        redis::cmd("SET").arg(&[name, "owner", "NX"]).query::<bool>(&mut client)
+    };
+    assert_eq!(nodes.each_ref().map(|node| lock(node, "first").unwrap()), [true, false]);
+
     // One step of a rolling update.
+    let check = Vec::from_iter(kubectl(&source, "exec weft-voter-0 -- weft ").split(' '));
+    let may_update = |pod: &Pod| crate::support::weft_at(pod.agent.http(), &check).0 == 0;
     assert!(pods.pop().unwrap().agent.terminate(TIMEOUT).success());
-    assert!(!passes(container, "readinessProbe", &pods[0]));
+    assert!(!passes(container, "readinessProbe", &pods[0]) && !may_update(&pods[0]));
     assert!(passes(container, "livenessProbe", &pods[0]));
     pods.push(start_pod(replicas - 1, pods.first()));
     pods.iter().for_each(|pod| wait_for_probes(container, pod));
+    wait_until("the next update is safe", TIMEOUT, || may_update(&pods[0]));
+
+    // Healthy voters are unready too while one is down, so the budget must protect unready pods.
+    let budget = documents.iter().find(|it| text(it, "kind") == "PodDisruptionBudget").unwrap();
+    assert_ne!(text(&budget["spec"], "unhealthyPodEvictionPolicy"), "AlwaysAllow");
+    assert!(kubectl(&source, "delete pod ").starts_with(text(&set["metadata"], "name")));
+
+    pods.truncate(1);
+    lock(&nodes[0], "second").expect_err("a minority grants no lock");
+}
+
+/// Returns the rest of the `kubectl` command in a manifest's header that begins with `start`.
+#[cfg(feature = "strong")]
+fn kubectl<'m>(manifest: &'m str, start: &str) -> &'m str {
+    let rest = |line: &'m str| line.strip_prefix("#   kubectl -n weft ")?.strip_prefix(start);
+    manifest.lines().find_map(rest).unwrap_or_else(|| panic!("the header has no `{start}`"))
+}
+
+#[test]
+#[cfg(feature = "strong")]
+fn long_name_has_the_same_short_form_in_every_release_and_among_the_voters() {
+    let print = |bytes: usize| {
+        let name = "n".repeat(bytes);
+        let args = ["config", "print", "--name", &name, "--voters", &name, "--strong-dir", "/v"];
+        String::from_utf8(crate::support::weft(&args).stdout).unwrap()
+    };
+    assert_eq!(print(64).matches(&"n".repeat(64)).count(), 2);
+    assert_eq!(print(65).matches(&format!("\"{}-9b29ebb65d10d766\"", "n".repeat(47))).count(), 2);
+    assert_eq!(print(254), "");
+}
+
+#[test]
+fn sidecar_service_targets_the_mesh_port_by_number() {
+    let source = read("packaging/kubernetes/sidecar.yaml");
+    let documents = Yaml::load_from_str(&source).expect("YAML");
+    let service = documents.iter().find(|document| text(document, "kind") == "Service").unwrap();
+    let target = list(&service["spec"], "ports")[0]["targetPort"].as_integer();
+    let bind = &variables(weft_container(&documents), "pod")["WEFT_BIND"];
+    assert_eq!(target, Some(i64::from(bind.parse::<SocketAddr>().unwrap().port())));
+}
+
+#[test]
+#[ignore = "needs root"]
+#[cfg(all(target_os = "linux", feature = "strong"))]
+fn dashboard_of_a_pod_in_netns_accepts_port_forwarding() {
+    let instructions = read("packaging/kubernetes/daemonset.yaml");
+    let (secrets, net) = (secrets(&instructions), crate::netns::Net::new(2));
+    let [host, kubelet] = net.hosts() else { panic!("two hosts") };
+    let volume = tempfile::tempdir().unwrap();
+    for source in [&instructions, &read("packaging/kubernetes/voters.yaml")] {
+        let source = source.replace("$(POD_IP)", &host.addr(0).ip().to_string());
+        let source = source.replace("/var/lib/weft", volume.path().to_str().unwrap());
+        let documents = Yaml::load_from_str(&source).expect("YAML");
+        let mut settings =
+            pod_settings(weft_container(&documents), "weft-voter-0", &secrets, &instructions);
+        settings.retain(|name, _| name != "WEFT_LOG_FORMAT");
+        settings.insert("WEFT_SEED".to_owned(), kubelet.addr(7946).to_string());
+        let spec = AgentSpec::new(WEFT, ["--http", &settings["WEFT_HTTP"]]);
+        let _agent = Agent::start(spec.env(settings.clone()).on(host));
+
+        let output = host.command(WEFT).envs(&settings).arg("dashboard").output().unwrap();
+        assert!(output.stdout.starts_with(b"http://127.0.0.1:7980/#code="), "{output:?}");
+        let addr = host.addr(7980).to_string();
+        let output = kubelet.command(WEFT).args(["status", "--agent", &addr]).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("token"), "{output:?}");
+    }
 }
 
 #[test]
@@ -285,7 +374,8 @@ fn systemd_unit_starts_with_the_vagrant_configuration() {
     let exec_start: Vec<&str> = unit_value(&unit, "ExecStart", "").split(' ').collect();
     let ["weft", "agent", "--config", config] = exec_start[..] else { panic!("{exec_start:?}") };
     let credential = unit_value(&unit, "LoadCredential", "key:").trim_start_matches("key:");
-    assert_eq!(unit_value(&unit, "Environment", "WEFT_KEY_FILE"), "WEFT_KEY_FILE=%d/key");
+    let key_file = unit_value(&unit, "Environment", "WEFT_KEY_FILE");
+    assert_eq!(key_file, "WEFT_KEY_FILE=/run/credentials/%n/key");
     let variables = BTreeMap::from([("WEFT_KEY_FILE".to_owned(), staged(credential))]);
     let config = staged(config);
     assert_accepted(&variables, &["--config", &config]);
@@ -294,6 +384,27 @@ fn systemd_unit_starts_with_the_vagrant_configuration() {
         &["--config", &config, "--multicast", "off", "--gateway", "127.0.0.1:0", "--link", "us"],
     );
     assert_eq!(agent.status().expect("fetch the status")["name"], "eu-1");
+}
+
+#[test]
+fn systemd_unit_and_drop_ins_avoid_the_specifier_of_version_251() {
+    for path in ["packaging/weft.service", "docs/operations/deployment.md"] {
+        assert!(!read(path).contains("%d/"), "{path}");
+    }
+}
+
+#[test]
+fn systemd_unit_reloads_with_only_a_shell() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("weft.toml");
+    std::fs::write(&file, "").expect("write the configuration");
+    let agent = start(&BTreeMap::new(), &["--config", file.to_str().expect("UTF-8")]);
+    std::fs::write(&file, "zone = 1").expect("write the configuration");
+    let unit = read("packaging/weft.service").replace("${MAINPID}", &agent.pid().to_string());
+    let mut reload = Command::new("/bin/sh");
+    reload.args(["-c", unit_value(&unit, "ExecReload", "/bin/sh ")]).env("PATH", dir.path());
+    assert!(reload.status().expect("run the shell").success());
+    wait_until("the agent reads the file", TIMEOUT, || agent.log().contains("must be a string"));
 }
 
 #[test]

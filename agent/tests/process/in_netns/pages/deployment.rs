@@ -138,7 +138,7 @@ fn start_unit(host: &Machine, unit: &str) -> Background {
         // systemd grants access with an ACL where it can, whose mask appears as the group's bits.
         install(format!("-D -m 440 {source} {credentials}/{name}"));
     }
-    let variables = Vec::from_iter(all("Environment=")).join(" ").replace("%d", credentials);
+    let variables = Vec::from_iter(all("Environment=")).join(" ").replace("%n", "weft.service");
     let (umask, command) = (one("UMask="), one("ExecStart="));
     let user = format!("setpriv --reuid {UNIT_USER} --regid {group} --clear-groups");
     host.start(
