@@ -7,6 +7,7 @@
 #   scripts/demo-regions.sh PROGRAM  use an existing weft binary
 #
 # All processes use free loopback ports and are stopped when the script exits.
+# Also works with Bash 3.2 and the BSD tools of macOS.
 # Exit codes: 0 nothing lost, 1 invalidations were lost, 4 the demo could not run.
 set -euo pipefail
 
@@ -18,10 +19,11 @@ if [[ -z $weft ]]; then
   weft="$root/target/release/weft"
 fi
 dir=$(mktemp -d)
-declare -A pids http
 end() {
-  kill -CONT "${pids[@]}" 2> /dev/null || true
-  kill "${pids[@]}" 2> /dev/null || true
+  local job
+  for job in $(jobs -p); do
+    { kill -CONT "$job" && kill "$job"; } 2> /dev/null || true
+  done
   wait
   rm -rf "$dir"
 }
@@ -39,23 +41,24 @@ until_done() {
   done
 }
 
-# logged NAME PATTERN: prints the first match in an agent's log.
-logged() { grep -oPm1 "$2" "$dir/$1.log"; }
+# logged NAME PREFIX: prints the first address that follows PREFIX in an agent's log.
+logged() { sed -n "/$2[0-9]/{s/.*$2\([0-9.:]*\).*/\1/p;q;}" "$dir/$1.log" | grep .; }
+http() { logged "$1" ' http="'; }
+pid() { cat "$dir/$1.pid"; }
 
-# agent NAME REGION FLAGS...: starts an agent and records its HTTP address.
+# agent NAME REGION FLAGS...: starts an agent and waits until it listens.
 agent() {
   local name=$1 region=$2
   shift 2
   "$weft" agent --name "$name" --region "$region" --separate-regions --bind 127.0.0.1:0 --http 127.0.0.1:0 "$@" \
     2> "$dir/$name.log" &
-  pids[$name]=$!
-  until_done "$name to start" logged "$name" 'http="\K[^"]+'
-  http[$name]=$(logged "$name" 'http="\K[^"]+')
+  echo $! > "$dir/$name.pid"
+  until_done "$name to start" http "$name"
 }
 
-mesh() { logged "$1" ' addr=\K[^ ]+'; }
-gateway() { logged "$1" 'listens=Some\(\K[^)]+'; }
-connected() { "$weft" regions --agent "${http[$1]}" | grep -q "^$2 *2 .* connected"; }
+mesh() { logged "$1" ' addr='; }
+gateway() { logged "$1" 'listens=Some('; }
+connected() { "$weft" regions --agent "$(http "$1")" | grep -q "^$2 *2 .* connected"; }
 
 (umask 077 && "$weft" keys new > "$dir/link.key" 2> /dev/null)
 carries=(--carry users --link-key-file "$dir/link.key")
@@ -72,13 +75,12 @@ agent eu-3 eu --seed "$(mesh eu-1)"
 until_done "the link to connect" eval 'connected eu-3 us && connected us-3 eu'
 
 for name in eu-3 us-3; do
-  "$weft" watch -n users --agent "${http[$name]}" > "$dir/$name.seen" 2> "$dir/$name.watch" &
-  pids[watch-$name]=$!
+  "$weft" watch -n users --agent "$(http "$name")" > "$dir/$name.seen" 2> "$dir/$name.watch" &
   until_done "the watch to start" grep -q watching "$dir/$name.watch"
 done
 
-is_cut() { "$weft" regions --agent "${http[us-3]}" | grep -q 'not connected'; }
-imports() { "$weft" status --agent "${http[$1]}" | grep -q 'connected, imports'; }
+is_cut() { "$weft" regions --agent "$(http us-3)" | grep -q 'not connected'; }
+imports() { "$weft" status --agent "$(http "$1")" | grep -q 'connected, imports'; }
 importer=us-1 other=us-2
 imports us-1 || { importer=us-2 other=us-1; }
 echo "invalidating $keys keys in region eu ..."
@@ -86,25 +88,25 @@ for ((part = 0; part < 20; part++)); do
   case $part in
     5)
       echo "killing $importer, the gateway that imports from eu"
-      kill -9 "${pids[$importer]}"
-      wait "${pids[$importer]}" 2> /dev/null || true
+      kill -9 "$(pid "$importer")"
+      wait "$(pid "$importer")" 2> /dev/null || true
       ;;
     12)
       echo "interrupting the link: suspending both eu gateways"
-      kill -STOP "${pids[eu-1]}" "${pids[eu-2]}"
+      kill -STOP "$(pid eu-1)" "$(pid eu-2)"
       until_done "the link to go down" is_cut
       ;;
     16)
-      "$weft" regions --agent "${http[us-3]}"
+      "$weft" regions --agent "$(http us-3)"
       echo "resuming the eu gateways, which will reconnect"
-      kill -CONT "${pids[eu-1]}" "${pids[eu-2]}"
+      kill -CONT "$(pid eu-1)" "$(pid eu-2)"
       ;;
   esac
   seq $((part * keys / 20)) $(((part + 1) * keys / 20 - 1)) \
-    | "$weft" invalidate -n users --stdin --agent "${http[eu-3]}" > "$dir/published"
+    | "$weft" invalidate -n users --stdin --agent "$(http eu-3)" > "$dir/published"
   sleep 0.2
 done
-until_done "region us to apply all invalidations" "$weft" op --wait applied --agent "${http[eu-3]}"
+until_done "region us to apply all invalidations" "$weft" op --wait applied --agent "$(http eu-3)"
 
 dropped() { grep -o ' key #[0-9a-f]*' "$dir/$1.seen" | sort -u; }
 has_seen_all() { (($(dropped "$1" | wc -l) >= keys)); }
@@ -114,7 +116,7 @@ for ((look = 0; look < 50; look++)); do
   sleep 0.1
 done
 missing=$(comm -23 <(dropped eu-3) <(dropped us-3) | wc -l)
-"$weft" regions --agent "${http[us-3]}"
+"$weft" regions --agent "$(http us-3)"
 echo
 if ((missing > 0)); then
   echo "$missing of $keys invalidations were LOST: region us did not apply them"

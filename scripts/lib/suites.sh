@@ -150,6 +150,15 @@ check_platforms() {
   step "platforms: packaged crates" scripts/check-packages.sh
 }
 
+tools["macos-limits"]="root"
+build_macos_limits() {
+  step "macos-limits: download the dependencies" cargo fetch --locked --target "$(rustc --print host-tuple)"
+}
+test_macos_limits() {
+  # The basic tier builds its own tests, so this does wait for the lock.
+  ((${#root_options[@]} > 0)) || step "macos-limits" scripts/test-macos-limits.sh
+}
+
 tools[interleavings]="cargo-nextest"
 build_interleavings() { step "interleavings: build" nextest_build interleavings -p weft-cache-interleaved --tests; }
 test_interleavings() { step "interleavings" nextest_run interleavings 'all()'; }

@@ -6,6 +6,12 @@ cores=$(getconf _NPROCESSORS_ONLN)
 # shellcheck disable=SC2034 # read by the scripts that source this file
 ! command -v nproc > /dev/null || cores=$(nproc) # respects CPU affinity
 
+# Some tests open over a thousand sockets, and macOS allows 256 files by default.
+open_files_min=4096
+if [ "$(ulimit -Sn)" != unlimited ] && (($(ulimit -Sn) < open_files_min)); then
+  ulimit -Sn $open_files_min 2> /dev/null || ulimit -Sn "$(ulimit -Hn)"
+fi
+
 # Usually the same limit as in .config/nextest.toml. A sweep's time grows with its seeds.
 test_seconds_max=240
 [ -z "${TEST_SEEDS-}" ] || test_seconds_max=86400

@@ -54,7 +54,6 @@ fn write_that_has_waited_for_a_suspended_agent_is_withdrawn() {
         agent.client().args(args).output().unwrap().status.code()
     };
     agent.pause();
-    wait_until("the agent stops", TIMEOUT, || super::freshness::has_stopped(agent.pid()));
     set_and_close(&agent, "stale");
     assert_eq!(set("1s"), Some(3));
     agent.resume();

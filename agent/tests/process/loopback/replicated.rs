@@ -198,7 +198,6 @@ fn write_does_not_run_after_its_client_has_timed_out() {
         wait_until("the agent serves", TIMEOUT, || run(&["set", key, "new"]).0 == Some(0));
     }
     agent.pause();
-    wait_until("the agent stops", TIMEOUT, || super::freshness::has_stopped(agent.pid()));
     for write in [&["set", "ann", "stale"][..], &["delete", "bob"]] {
         assert_eq!(run(&[write, &["--timeout", "1s"]].concat()).0, Some(3));
     }

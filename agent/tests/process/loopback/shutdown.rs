@@ -5,15 +5,9 @@ use std::net::SocketAddr;
 
 use pollster::block_on;
 use weft::{Mesh, MeshBuilder, WatchFilter, new_key};
-use weft_test_support::wait_until;
+use weft_test_support::{ports, wait_until};
 
 use crate::support::TIMEOUT;
-
-/// Returns a free port on a loopback address that no other test file uses.
-fn free_addr() -> SocketAddr {
-    let bound = std::net::UdpSocket::bind("127.87.13.1:0").expect("all of 127/8 is loopback");
-    bound.local_addr().expect("socket is bound")
-}
 
 fn peer(name: &str, addr: SocketAddr) -> MeshBuilder {
     Mesh::builder("stopping").name(name).bind(addr)
@@ -21,7 +15,7 @@ fn peer(name: &str, addr: SocketAddr) -> MeshBuilder {
 
 #[test]
 fn port_is_released_when_leave_returns() {
-    let addr = free_addr();
+    let addr = ports::reserve();
     for round in 0..50 {
         let mesh = block_on(peer("again", addr).start());
         let mesh = mesh.unwrap_or_else(|error| panic!("round {round}: {error}"));
@@ -31,7 +25,7 @@ fn port_is_released_when_leave_returns() {
 
 #[test]
 fn port_is_released_after_the_last_handle_is_dropped() {
-    let addr = free_addr();
+    let addr = ports::reserve();
     let mesh = block_on(peer("dropped", addr).start()).expect("the port is free");
     // Abandoned requests must not keep the event loop from noticing the shutdown.
     for _ in 0..1_000 {
@@ -45,7 +39,7 @@ fn port_is_released_after_the_last_handle_is_dropped() {
 
 #[test]
 fn pending_futures_that_are_never_polled_block_no_other_call() {
-    let mesh = block_on(peer("held", free_addr()).start()).expect("start the mesh");
+    let mesh = block_on(peer("held", ports::reserve()).start()).expect("start the mesh");
     let waker = std::task::Waker::noop();
     // Far more than the event loop handles in one iteration.
     let mut pending: Vec<_> = (0..10_000).map(|_| Box::pin(mesh.refresh())).collect();
@@ -66,9 +60,9 @@ fn pending_futures_that_are_never_polled_block_no_other_call() {
 fn every_call_works_without_a_runtime() {
     let (old, new) = (new_key().expect("randomness"), new_key().expect("randomness"));
     let first =
-        block_on(peer("first", free_addr()).key(old.clone()).start()).expect("start the mesh");
+        block_on(peer("first", ports::reserve()).key(old.clone()).start()).expect("start the mesh");
     let seed = first.status().addr.to_string();
-    let second = peer("second", free_addr()).key(old.clone()).seed(seed);
+    let second = peer("second", ports::reserve()).key(old.clone()).seed(seed);
     let second = block_on(second.start()).expect("start the mesh");
     let meshes = [first, second];
     wait_until("membership converges", TIMEOUT, || {
