@@ -130,7 +130,8 @@ fn cluster_user_that_cannot_list_slots_works_with_a_warning() {
     );
     let server = Server::redis(&Vec::from_iter(arguments.split(' ')));
     let url = format!("valkey+cluster://ann:{SECRET}@{}", server.addr());
-    let agents = ["a", "b"].map(|name| Agent::start(broker_agent(name, &url)));
+    let insecure = || [("WEFT_INSECURE".to_owned(), "true".to_owned())];
+    let agents = ["a", "b"].map(|name| Agent::start(broker_agent(name, &url).env(insecure())));
     let warnings = || agents[0].log().matches("add +cluster|slots").count();
     wait_until("the agent warns", TIMEOUT, || warnings() > 0);
     wait_for_agreement(&agents);

@@ -56,11 +56,12 @@ async fn lost_at(bug: Option<Bug>) -> Option<u64> {
     let client = Client::new(String::new(), connect, Timing::new(TTL), clock, rng);
     let (reply, outcome) = oneshot::channel();
     let claim = Claim { name: b"backup".to_vec(), owner: "ann".to_owned() };
+    let request = Request { claim, waits: false, timeout: TTL, reply };
     let holding = async {
         let guard = outcome.await.ok()?.ok()??;
         timeout(2 * TTL, guard.lost()).await.ok().map(|()| start.elapsed().as_secs())
     };
-    let both = join(holding, client.serve(Request { claim, waits: false, timeout: TTL, reply }));
+    let both = join(holding, client.serve(request));
     if bug == Some(Bug::KeepsItsConnection) { both.await.0 } else { client.following(both).await.0 }
 }
 
