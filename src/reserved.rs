@@ -19,3 +19,7 @@ pub(crate) const GROUP_MARKER_PREFIX: &[u8] = b"\0weft.group";
 pub(crate) const fn is_later_redis_tag(tag: &[u8]) -> bool {
     matches!(tag, [0, b'r', 2 | 3, ..])
 }
+
+/// The reason of the flush that starts an import from a region which has published nothing in the
+/// namespace. Peers recognise the flush by this text, so it must not change.
+pub(crate) const FIRST_LINK_REASON: &str = "a remote region was linked";

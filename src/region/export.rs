@@ -173,6 +173,8 @@ impl Source for Watch {
 pub(crate) struct Exporter {
     /// Whether the export started without a cursor and has yet to send the initial flush.
     needs_flush: bool,
+    /// The namespaces in which that flush stands for no record.
+    pub(super) unwritten: Vec<String>,
     /// Whether anything was sent, or arrived from a third region, since the last checkpoint.
     has_traffic: bool,
     checkpoint_at: Option<Duration>,
@@ -214,6 +216,7 @@ impl Exporter {
     ) -> Self {
         Self {
             needs_flush: is_new,
+            unwritten: Vec::new(),
             has_traffic: true,
             checkpoint_at: None,
             checkpoint_bytes: 0,
@@ -270,7 +273,7 @@ impl Exporter {
             out.push(&Frame::ValuesMissing(missing_values.iter().map(|name| &**name).collect()))?;
         }
         if std::mem::take(&mut self.needs_flush) {
-            out.push(&Frame::Flush(carried.all_names()))?;
+            out.push_with(&Frame::Flush(carried.all_names()), &self.unwritten)?;
         }
         let has_more = out.0.len() >= SEND_BYTES_TARGET || self.records_exported >= records_limit;
         self.bytes_sent += out.0.len();
@@ -359,7 +362,7 @@ impl Exporter {
 
     /// Returns `true` if the records of `run` are exported to the destination. Records never return
     /// to a region that they have passed through.
-    fn should_export(&self, carried: &CarriedNamespaces, run: &AppliedRun) -> bool {
+    pub(super) fn should_export(&self, carried: &CarriedNamespaces, run: &AppliedRun) -> bool {
         let has_visited = |region: &Label| has_visited(carried, run, region);
         // Any neighbour may be on the route to a destination region, now or after a link fails.
         let has_destinations_left =

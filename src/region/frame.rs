@@ -33,6 +33,8 @@ pub(super) enum Frame<'a> {
     /// Records that were published in the sender's region, or relayed through it.
     Records(Records<'a>),
     /// Reports that records of these namespaces are unavailable, so the receiver must flush them.
+    ///
+    /// The flush that starts an export has a trailer, which lists those that never had a record.
     Flush(Vec<&'a str>),
     /// Reports that replicated values of these namespaces cannot be read from the log, so the
     /// receiver must run anti-entropy.

@@ -30,6 +30,7 @@ use crate::ops::forward;
 use crate::publish::{Outgoing, Publisher};
 use crate::registry::{REGION_FLUSH_REASON, Registry};
 use crate::replicated::{ReplicaTable, ReplicatedError, Residency, is_up_to_date};
+use crate::reserved::FIRST_LINK_REASON;
 use crate::rpc::has_reached;
 use crate::types::{ConsistencyToken, PublishError};
 
@@ -172,13 +173,13 @@ impl RecordDecoder<'_> {
     ///
     /// Each flush is published once per region whose records may be missing, because a downstream
     /// region may import only some of those regions through this one.
-    fn flushes(&self, names: &[&str]) -> Vec<Outgoing> {
+    fn flushes(&self, names: &[&str], reason: &str) -> Vec<Outgoing> {
         let mut records = Vec::new();
         let neighbour = &self.from.region;
         let relayed =
             self.from.relayed.iter().map(|other| (other, Some([neighbour.clone()].into())));
         for (region, via) in relayed.chain([(neighbour, None)]) {
-            let note = Note { reason: Some(REGION_FLUSH_REASON.into()), ..self.note(region, via) };
+            let note = Note { reason: Some(reason.into()), ..self.note(region, via) };
             let note = Arc::new(note);
             let carried = names.iter().filter(|name| self.carried.contains(name));
             let names = carried.filter_map(|name| Namespace::new(name).ok());
@@ -315,11 +316,12 @@ impl Importer {
         from: &Neighbour,
         gaps: &Gaps,
         frame: &Frame<'_>,
+        trailer: &[u8],
     ) -> Result<usize, ImportError> {
         if matches!(frame, Frame::Records(records) if !self.admits(from, records, gaps)) {
             return Ok(0);
         }
-        let count = self.publish(from, frame, Some(gaps)).await?;
+        let count = self.publish(from, frame, trailer, Some(gaps)).await?;
         self.track_gaps(gaps, frame);
         Ok(count)
     }
@@ -354,6 +356,7 @@ impl Importer {
         &self,
         from: &Neighbour,
         frame: &Frame<'_>,
+        trailer: &[u8],
         gaps: Option<&Gaps>,
     ) -> Result<usize, ImportError> {
         let group_keys_max = self.publisher.capacity() / 2;
@@ -368,9 +371,16 @@ impl Importer {
             // Records that cannot be read must not block the link, so a flush replaces them.
             Frame::Records(incoming) => decoder.records(incoming).unwrap_or_else(|| {
                 gaps.into_iter().for_each(|gaps| self.track_flush(gaps, incoming.namespace));
-                decoder.flushes(&[incoming.namespace])
+                decoder.flushes(&[incoming.namespace], REGION_FLUSH_REASON)
             }),
-            Frame::Flush(names) => decoder.flushes(names),
+            Frame::Flush(names) => {
+                let listed: BTreeSet<&str> = postcard::from_bytes(trailer).unwrap_or_default();
+                let (unwritten, lost): (Vec<&str>, Vec<&str>) =
+                    names.iter().copied().partition(|name| listed.contains(*name));
+                let mut records = decoder.flushes(&lost, REGION_FLUSH_REASON);
+                records.extend(decoder.flushes(&unwritten, FIRST_LINK_REASON));
+                records
+            }
             Frame::Checkpoint(cursor) => {
                 let token = self.sequence_pending().await?;
                 let mut checkpoint = format!("{} {token}", self.carried.tag_cursor(cursor));
@@ -407,9 +417,10 @@ impl Importer {
         &self,
         from: &Neighbour,
         frame: &Frame<'_>,
+        trailer: &[u8],
     ) -> Result<usize, ImportError> {
         let Frame::Records(incoming) = frame else {
-            return self.publish(from, frame, None).await;
+            return self.publish(from, frame, trailer, None).await;
         };
         match incoming.record_kind() {
             // The pushed value was correct, but it may have been removed and an older one loaded
@@ -421,11 +432,11 @@ impl Importer {
                 let (via, regions) = (incoming.via.clone(), None);
                 let (kind, soft, is_group) = (RecordKind::Key as u8, false, false);
                 let keys = Records { kind, soft, is_group, texts, via, regions, ..*incoming };
-                self.publish(from, &Frame::Records(keys), None).await
+                self.publish(from, &Frame::Records(keys), trailer, None).await
             }
             // These kinds do not invalidate loaded values.
             Some(RecordKind::Message | RecordKind::Lease | RecordKind::Value) => Ok(0),
-            _ => self.publish(from, frame, None).await,
+            _ => self.publish(from, frame, trailer, None).await,
         }
     }
 

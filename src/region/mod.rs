@@ -48,6 +48,7 @@ mod channel;
 mod client;
 mod delayed;
 mod export;
+mod first_link;
 mod frame;
 mod freshness;
 mod gaps;

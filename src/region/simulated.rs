@@ -92,6 +92,6 @@ impl super::import::Importer {
     pub(crate) async fn import_freshness(&self, from: &super::Neighbour) {
         let fingerprint = self.carried.fingerprint();
         let frame = Frame::Freshness { echo_ns: 0, age_ns: 0, region: None, fingerprint };
-        assert_eq!(self.import(from, &super::gaps::Gaps::default(), &frame).await.unwrap(), 0);
+        assert_eq!(self.import(from, &super::gaps::Gaps::default(), &frame, &[]).await.unwrap(), 0);
     }
 }

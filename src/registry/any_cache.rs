@@ -13,6 +13,7 @@ use weft_proto::wire::record::RecordKind;
 
 use super::auditable::Auditable;
 use super::{Invalidation, OPEN_WRITE_REASON, OpenWrites, REGION_FLUSH_REASON, Repeats};
+use crate::reserved::FIRST_LINK_REASON;
 use crate::types::Figure;
 
 /// A cache with its value type erased.
@@ -80,7 +81,8 @@ impl dyn AnyCache {
     pub(crate) fn apply_all(&self, note: Option<&Note>) {
         // A gateway's flush stands for lost records, which may have revoked leases.
         if note.is_some_and(|it| {
-            it.region.is_some() && it.reason.as_deref() == Some(REGION_FLUSH_REASON)
+            it.region.is_some()
+                && matches!(it.reason.as_deref(), Some(REGION_FLUSH_REASON | FIRST_LINK_REASON))
         }) {
             self.end_leases();
         }

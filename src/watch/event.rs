@@ -8,6 +8,7 @@ use weft_proto::wire::note::Priority;
 pub use weft_proto::wire::record::RecordKind;
 
 use super::cursor::StreamId;
+use crate::reserved::FIRST_LINK_REASON;
 
 /// A run of consecutive records in an [`AppliedBatch`] that share a namespace, kind and options.
 #[derive(Clone, Debug)]
@@ -213,6 +214,18 @@ pub struct Applied {
     pub applied_at: u64,
     /// Whether this peer published the record.
     pub local: bool,
+}
+
+impl Applied {
+    /// Returns `true` for the flush that starts an import from a region whose log shows that it has
+    /// published nothing in this namespace. For the sinks of `weft-broker`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_first_link(&self) -> bool {
+        self.kind == RecordKind::Namespace
+            && self.region.is_some()
+            && self.reason.as_deref() == Some(FIRST_LINK_REASON)
+    }
 }
 
 /// An event from a [`Watch`](super::Watch).

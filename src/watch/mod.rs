@@ -362,6 +362,12 @@ impl Watch {
         self.sequencer.caught_up()
     }
 
+    /// Returns `true` if the watch has passed over a forgotten stream without an event.
+    #[cfg(feature = "regions")]
+    pub(crate) const fn omits_streams(&self) -> bool {
+        self.sequencer.omits_streams
+    }
+
     /// Returns `true` if the repair log may have records that this watch has not read yet.
     ///
     /// A watch that resumed from a cursor has caught up when this is `false` and

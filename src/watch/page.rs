@@ -67,6 +67,8 @@ pub(crate) struct Page {
     pub(super) last_flush: u64,
     /// Whether the page reaches the end of the log.
     pub(super) is_complete: bool,
+    /// Whether it passes over a forgotten stream without reporting its records as missing.
+    pub(super) omits_streams: bool,
 }
 
 /// An item queued for delivery to a watcher.
@@ -150,12 +152,19 @@ pub(crate) fn read_page(
         let all = live.chain(recent.map(|(origin, marker)| (origin, marker.last)));
         let positions = all.map(|(origin, seq)| (StreamId::from_origin(origin), seq.0)).collect();
         let cursor = Cursor { timestamp_ms: now_ms, positions };
-        return Page { cursor, items: Vec::new(), last_flush, is_complete: true };
+        return Page {
+            cursor,
+            items: Vec::new(),
+            last_flush,
+            is_complete: true,
+            omits_streams: false,
+        };
     };
     let age = Duration::from_millis(now_ms.saturating_sub(cursor.timestamp_ms));
     let mut reader = Reader { node, unpacker, items: Vec::new(), remaining_bytes: PAGE_BYTES };
     reader.items.extend(flushed.map(Item::Flushed));
-    let mut page = Page { cursor, items: Vec::new(), last_flush, is_complete: false };
+    let mut page =
+        Page { cursor, items: Vec::new(), last_flush, is_complete: false, omits_streams: false };
     let positions = &mut page.cursor.positions;
     // Drop empty positions, so that processes that never published do not accumulate in the cursor.
     positions.retain(|_, position| *position > 0);
@@ -171,7 +180,10 @@ pub(crate) fn read_page(
         let is_recent =
             marker.basis == MarkerBasis::Agreement && elapsed(marker.at) <= age + CLOCK_SKEW_MAX;
         let known = unknown.take(&stream).map(|stream| positions[&stream]);
-        let Some(position) = known.or_else(|| is_recent.then_some(0)) else { continue };
+        let Some(position) = known.or_else(|| is_recent.then_some(0)) else {
+            page.omits_streams |= marker.last.0 > 0;
+            continue;
+        };
         if position < marker.last.0 {
             unread.insert(origin, marker.last);
         } else if elapsed(marker.at) > FORGOTTEN_RETENTION {

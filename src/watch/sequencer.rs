@@ -43,6 +43,8 @@ pub(crate) struct Sequencer {
     /// log.
     #[cfg(feature = "regions")]
     caught_up: usize,
+    /// Whether any page has passed over a forgotten stream.
+    pub(super) omits_streams: bool,
     pub(crate) bugs: Bugs,
 }
 
@@ -76,6 +78,7 @@ impl Sequencer {
             required_requests: 0,
             #[cfg(feature = "regions")]
             caught_up: 0,
+            omits_streams: false,
             bugs: Bugs::default(),
         }
     }
@@ -233,6 +236,7 @@ impl Sequencer {
         self.is_initialized = true;
         self.last_flush = Some(page.last_flush);
         self.is_behind = !page.is_complete;
+        self.omits_streams |= page.omits_streams;
         self.applied_through.clear();
         self.ready.extend(page.items);
     }

@@ -71,6 +71,7 @@ fn library_layers() -> Vec<Layer> {
         layer("mesh").except(&["text", "file", "trace", "peer"]),
         layer("presets").only(&core_and(&["run", "mesh"])),
         layer("region").only(&core_and(&[
+            "reserved",
             "text",
             "file",
             "log",

@@ -22,6 +22,7 @@ use crate::region::bypass::bypassed;
 use crate::region::channel::{Receiver, Sender, accept, dial};
 use crate::region::delayed::{DelayReceiver, DelaySender, delay_queue};
 use crate::region::export::{CATCH_UP_INTERVAL, Exporter};
+use crate::region::first_link::unwritten_namespaces;
 use crate::region::frame::{Frame, Frames};
 use crate::region::key_requests::{KeyRequestAdvertiser, import_key_requests};
 use crate::region::progress::QUERY_BYTES_MAX;
@@ -219,6 +220,7 @@ impl Inner {
                             "the remote gateway requested a second export",
                         ));
                     }
+                    let is_first = after.is_none();
                     // A cursor that is malformed, or was saved for different namespaces, counts as
                     // none.
                     let after = after.and_then(|text| self.carried.parse_cursor(text));
@@ -229,6 +231,7 @@ impl Inner {
                         region.clone(),
                         relayed.collect(),
                         after,
+                        is_first,
                         task_connection,
                     ));
                 }
@@ -286,7 +289,9 @@ impl Inner {
                     self.importer.shared.set_paths(region, paths).await;
                 }
                 _ if connection.is_import_stopped.load(Relaxed) => {}
-                decoded => self.import_frame(connection, delay.as_ref(), &frame, &decoded).await?,
+                decoded => {
+                    self.import_frame(connection, delay.as_ref(), &frame, &decoded, trailer).await?
+                }
             }
         }
     }
@@ -321,6 +326,7 @@ impl Inner {
         delay: Option<&DelaySender>,
         bytes: &[u8],
         frame: &Frame<'_>,
+        trailer: &[u8],
     ) -> io::Result<()> {
         let Some(from) = connection.import_source.get() else { return Ok(()) };
         self.count_received(&from.region, connection, frame);
@@ -343,8 +349,11 @@ impl Inner {
                 return Ok(());
             }
         }
-        let count =
-            self.importer.import(from, &connection.gaps, frame).await.map_err(io::Error::other)?;
+        let count = self
+            .importer
+            .import(from, &connection.gaps, frame, trailer)
+            .await
+            .map_err(io::Error::other)?;
         self.update_history(&from.region, frame);
         if let Frame::Flush(names) = frame {
             self.counters.cleared.fetch_add(1, Relaxed);
@@ -375,8 +384,8 @@ impl Inner {
         mut delayed: DelayReceiver,
     ) {
         while let Some((frame, is_stopped)) = delayed.next().await {
-            let (Ok(frame), Some(from)) =
-                (postcard::from_bytes(&frame), connection.import_source.get())
+            let (Ok((frame, trailer)), Some(from)) =
+                (postcard::take_from_bytes(&frame), connection.import_source.get())
             else {
                 continue;
             };
@@ -385,7 +394,7 @@ impl Inner {
             if is_stopped && !matches!(frame, Frame::Records(_) | Frame::Flush(_)) {
                 continue;
             }
-            if self.importer.reapply(from, &frame).await.is_err() {
+            if self.importer.reapply(from, &frame, trailer).await.is_err() {
                 return;
             }
             self.update_history(&from.region, &frame);
@@ -393,12 +402,14 @@ impl Inner {
     }
 
     /// Exports the records of this region and of the `relayed` regions from a cursor onwards, until
-    /// the remote gateway unsubscribes or the link or mesh closes.
+    /// the remote gateway unsubscribes or the link or mesh closes. `is_first` means that it sent no
+    /// cursor, not even an unusable one.
     async fn export(
         self: Arc<Self>,
         destination: Label,
         relayed: BTreeSet<String>,
         after: Option<Cursor>,
+        is_first: bool,
         connection: Arc<Connection>,
     ) -> io::Result<()> {
         let regions = self.regions();
@@ -416,6 +427,9 @@ impl Inner {
         });
         let filter = after.into_iter().fold(WatchFilter::all(), WatchFilter::after);
         let mut watch = self.mesh.watch(filter).await;
+        if is_first {
+            exporter.unwritten = unwritten_namespaces(&self.mesh, &self.carried, &exporter).await;
+        }
         // Values may predate the cursor, and an importer without a replica cannot know of them.
         let replicated = self.importer.replicated_to(destination.as_str());
         if !replicated.is_empty() {

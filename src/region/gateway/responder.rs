@@ -202,6 +202,6 @@ impl Inner {
         let connection = Arc::clone(&self.sessions().values().find(imports_region)?.connection);
         let flush = Frame::Flush(self.carried.all_names());
         self.importer.track_gaps(&connection.gaps, &flush);
-        self.importer.reapply(connection.import_source.get()?, &flush).await.ok().map(|_| true)
+        self.importer.reapply(connection.import_source.get()?, &flush, &[]).await.ok().map(|_| true)
     }
 }
