@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft::sim::{PeerAt, Sim, Totals};
 use weft::{Gateway, Key, Mesh, Stage};
 use weft_broker::BrokerError;
-use weft_broker::sink::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo, SinkRunner};
+use weft_broker::sink::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo, SinkRoster, SinkRunner};
 
 const SECOND: Duration = Duration::from_secs(1);
 const KEYS: usize = 100;
@@ -85,6 +85,60 @@ fn sink_gets_every_key_across_a_gateway_failover_and_the_seed_replays() {
     let first = kill_the_importer(1);
     assert_eq!(kill_the_importer(1), first);
     assert_ne!(kill_the_importer(2).0, first.0);
+}
+
+/// Links `eu` to `us`, whose sink is already running. Returns the sink and the gateways.
+fn link_regions(
+    sim: &mut Sim,
+    before: impl Fn(&mut Sim, PeerAt),
+) -> (SinkRunner, [(PeerAt, Gateway); 2]) {
+    let [eu, us] = ["eu", "us"].map(|region| start_peer(sim, region, "app"));
+    let (us, builder) = (sim.mesh(us), SinkRunner::builder("cdn", "pages", Cdn::default()));
+    let sink = sim.block_on(builder.start(&us)).unwrap();
+    sim.run_for(15 * SECOND);
+    before(sim, eu);
+    let gateways = ["eu", "us"].map(|region| start_gateway(sim, region, "1"));
+    sim.run_for(15 * SECOND);
+    assert!(gateways[1].1.status().regions[0].imports);
+    (sink, gateways)
+}
+
+#[test]
+fn sink_has_a_gap_at_a_first_link_only_after_remote_writes() {
+    for (namespace, is_gap) in [("pages", true), ("other", false)] {
+        let mut sim = Sim::new(1);
+        let (sink, _gateways) = link_regions(&mut sim, |sim, eu| {
+            sim.mesh(eu).invalidate(namespace, "home").try_now().unwrap();
+        });
+        assert_eq!((has_finding(&sink, "sink_gap"), sink.status().gaps > 0), (is_gap, is_gap));
+    }
+}
+
+#[test]
+fn sink_has_a_gap_at_a_first_link_after_a_remote_writer_was_forgotten() {
+    let mut sim = Sim::new(1);
+    let (sink, _gateways) = link_regions(&mut sim, |sim, _| {
+        let job = start_peer(sim, "eu", "job");
+        let job = sim.mesh(job);
+        assert!(sim.block_on(job.ready()));
+        job.invalidate("pages", "home").try_now().unwrap();
+        let _report = sim.block_on(job.leave());
+        sim.run_for(600 * SECOND);
+    });
+    assert!(has_finding(&sink, "sink_gap"));
+}
+
+#[test]
+fn sink_has_a_gap_if_both_regions_forget_their_link() {
+    let (mut sim, writer) = (Sim::new(1), std::cell::Cell::new(None));
+    let (sink, gateways) = link_regions(&mut sim, |_, eu| writer.set(Some(eu)));
+    assert!(!has_finding(&sink, "sink_gap"));
+    for peer in [gateways[0].0, gateways[1].0, writer.get().unwrap()] {
+        sim.crash(peer);
+    }
+    start_peer(&mut sim, "eu", "app");
+    let _gateways = ["eu", "us"].map(|region| start_gateway(&mut sim, region, "1"));
+    sim.run_until("a gap is reported", 60 * SECOND, |_| has_finding(&sink, "sink_gap"));
 }
 
 /// A target that is down until told otherwise, and never finishes a prefix.
@@ -175,4 +229,74 @@ fn gap_is_reported_until_any_candidate_dismisses_it() {
         sim.run_for(2 * SECOND);
         assert!(!a.status().incomplete && !b.status().incomplete);
     }
+}
+
+/// A target that denies every key.
+struct Denying;
+
+impl Sink for Denying {
+    fn info(&self) -> SinkInfo {
+        SinkInfo::new("cdn", Accepts::Keys).batch_items_max(1)
+    }
+
+    async fn deliver(&mut self, _: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
+        receipt.fail(0, BrokerError::misconfigured("forbidden"));
+        Ok(())
+    }
+}
+
+#[test]
+fn sink_keeps_a_skip_that_overlaps_the_restart_of_a_candidate() {
+    for is_down in [true, false] {
+        let (mut sim, directory) = (Sim::new(1), tempfile::tempdir().unwrap());
+        let start = |sim: &mut Sim, name: &str| {
+            let peer = sim.start_mesh(Mesh::builder("shop").name(name).seed("a:7946"));
+            let builder = SinkRunner::builder("cdn", "pages", Denying);
+            let (mesh, builder) = (sim.mesh(peer), builder.directory(directory.path().join(name)));
+            let sink = sim.block_on(builder.start(&mesh)).unwrap();
+            sim.run_until("it starts", 60 * SECOND, |_| sink.status().elected.is_some());
+            (peer, sink)
+        };
+        let [(first, a), (second, _b)] = ["a", "b"].map(|name| start(&mut sim, name));
+        sim.mesh(first).invalidate_keys("pages", ["skipped", "kept"]).try_now().unwrap();
+        sim.run_for(10 * SECOND);
+        sim.crash(second);
+        assert!(!is_down || a.skip("skipped"));
+        sim.run_for(SECOND);
+        let (_, b) = start(&mut sim, "b");
+        assert!(is_down || a.skip("skipped"));
+        sim.run_for(10 * SECOND);
+        for sink in [a, b] {
+            let keys = Vec::from_iter(sink.set_aside().into_iter().map(|it| it.key));
+            assert_eq!(keys, [b"kept"], "is_down: {is_down}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
+fn sink_is_remembered_after_its_log_and_key_request_have_expired() {
+    let (mut sim, target) = (Sim::new(1), Troubled::default());
+    let start_roster = |sim: &mut Sim, name: &str| {
+        let peer = sim.start_mesh(Mesh::builder("shop").name(name).seeds(["a:7946", "c:7946"]));
+        let roster = Arc::new(SinkRoster::new(&sim.mesh(peer), &[]));
+        let running = Arc::clone(&roster);
+        sim.mesh(peer).runtime().spawn(async move { running.run().await });
+        (peer, roster)
+    };
+    let (first, roster) = start_roster(&mut sim, "a");
+    let (candidate, _sink) = start_candidate(&mut sim, "b", &target);
+    sim.run_for(15 * SECOND);
+    assert_eq!(roster.findings(), []);
+    sim.crash(candidate);
+    sim.run_for(7_500 * SECOND);
+    let _later = start_roster(&mut sim, "c");
+    sim.run_for(15 * SECOND);
+    sim.crash(first);
+    let (_, roster) = start_roster(&mut sim, "a");
+    sim.run_until("the sink is missed", 60 * SECOND, |_| roster.stopped().len() == 1);
+    let (_, sink) = start_candidate(&mut sim, "b", &target);
+    sim.run_for(15 * SECOND);
+    assert!(has_finding(&sink, "sink_gap") && !has_finding(&sink, "sink_no_cursor"));
+    assert_eq!(roster.findings(), []);
 }

@@ -862,3 +862,21 @@ tests:
               summary: "Members down in weft-eu: 1"
               runbook_url: docs/operations/runbook.md#weftmemberdown
       - {alertname: WeftMemberDown, eval_time: 10m, exp_alerts: []}
+
+  # The only candidate stops, another agent reports the sink, and an operator retires it.
+  - interval: 1m
+    input_series:
+      - series: 'weft_sink_active{job="weft-eu", instance="a", sink="cdn"}'
+        values: 1x4 stale
+      - series: 'weft_sink_active{job="weft-eu", instance="b", sink="cdn"}'
+        values: _x5 0x14 stale
+    alert_rule_test:
+      - {alertname: WeftSinkInactive, eval_time: 4m, exp_alerts: []}
+      - alertname: WeftSinkInactive
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu, sink: cdn}
+            exp_annotations:
+              summary: "No agent in weft-eu delivers to the sink cdn"
+              runbook_url: docs/operations/runbook.md#weftsinkinactive
+      - {alertname: WeftSinkInactive, eval_time: 22m, exp_alerts: []}

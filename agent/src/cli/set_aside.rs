@@ -35,6 +35,9 @@ enum Action {
     #[command(after_long_help = examples("weft sink retry cdn"))]
     Retry(Target),
     /// End the reports of gaps and refused keys, after you have cleared the target.
+    ///
+    /// If no peer runs the sink, any agent instead retires it: the mesh forgets its cursor and its
+    /// keys, and stops reporting it.
     #[command(after_long_help = examples("weft sink dismiss cdn"))]
     Dismiss(Target),
     /// Give up keys or prefixes, whose entries may then stay in the target.

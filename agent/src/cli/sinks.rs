@@ -1,9 +1,11 @@
 //! Runs the agent's sinks, and adds their state to its status and diagnostics.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
 use tracing::info;
 use weft::inspect::{Annotation, RoleSummary};
-use weft_broker::sink::{FailingKey, SinkBuilder, SinkRunner};
+use weft_broker::sink::{FailingKey, SinkBuilder, SinkRoster, SinkRunner};
 
 use super::exit::{AGENT, Failure};
 use crate::http::types::{SetAsideKey, SinkStatus};
@@ -30,8 +32,13 @@ impl Sinks {
             runners.push(runner);
         }
         admin.sinks = runners.iter().map(|runner| Box::new(runner.clone()) as _).collect();
+        let roster = Arc::new(SinkRoster::new(admin.mesh(), &runners));
+        let running = Arc::clone(admin.sink_roster.insert(Arc::clone(&roster)));
+        // The task ends with the mesh.
+        tokio::spawn(async move { running.run().await });
         let for_summary = runners.clone();
         let _annotation = admin.mesh().inspector().annotate(move |summary| {
+            summary.findings.extend(roster.findings());
             for runner in &for_summary {
                 summary.findings.extend(runner.findings());
                 summary.roles.push(role(&status(runner)));

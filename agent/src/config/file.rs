@@ -51,6 +51,7 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
             let locate =
                 |at| SettingSource::File { path: path.to_owned(), line: line_of(text, at) };
             layer.sinks = sink::parse_tables(value.get_ref(), key.span().start, &locate)?;
+            layer.warnings.extend(layer.sinks.iter().flat_map(sink::warnings));
             continue;
         }
         let path = path.to_owned();

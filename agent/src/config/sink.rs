@@ -19,6 +19,8 @@ use super::{duration, spelling, value};
 pub(super) const SINK: &str = "sink";
 /// Each sink has a thread, and findings in the peer's summary.
 const SINKS_MAX: usize = 32;
+const ONE_NAMESPACE: &str =
+    "a sink forwards one namespace, so write one [[sink]] table for each, with its own name";
 
 const KEYS: [&str; 11] = [
     "name",
@@ -92,6 +94,22 @@ pub(super) fn parse_tables(
     Ok(sinks)
 }
 
+/// Describes the values that are valid, but with which the sink would probably delete nothing.
+pub(super) fn warnings(Sourced { value: sink, origin }: &Sourced<SinkConfig>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if sink.namespace.contains([',', ';', '|', '*']) {
+        let namespace = excerpt(&sink.namespace);
+        warnings.push(format!(
+            "{origin}: namespace {namespace} is not read as a list or pattern; {ONE_NAMESPACE}"
+        ));
+    }
+    if sink.prefix.ends_with('*') {
+        let prefix = excerpt(&sink.prefix);
+        warnings.push(format!("{origin}: prefix {prefix} is put before each key; omit the `*`"));
+    }
+    warnings
+}
+
 struct Table<'a> {
     table: &'a DeTable<'a>,
     offset: usize,
@@ -109,6 +127,13 @@ impl Table<'_> {
             DeValue::Integer(number) => value::count(&number.to_string(), 1),
             _ => Err("expected an integer".to_owned()),
         };
+        self.get("namespace", |value| {
+            let is_list = |text: &str| text.split_whitespace().nth(1).is_some();
+            if value.as_array().is_some() || value.as_str().is_some_and(is_list) {
+                return Err(format!("expected one name without spaces; {ONE_NAMESPACE}"));
+            }
+            Ok(())
+        })?;
         Ok(SinkConfig {
             name: self.required("name", word)?,
             namespace: self.required("namespace", |text| value::namespace(&word(text)?))?,

@@ -20,8 +20,10 @@ pub(super) enum Change {
 pub(super) enum Gap {
     /// No cursor was saved: this is the first start, or no candidate ran for a long time.
     NoCursor,
+    /// This region was linked, and has no trace of an earlier change.
+    FirstLink(String),
     InvalidCursor,
-    /// This candidate's file shows that the sink ran before, but the shared state was lost.
+    /// The sink ran before, but the shared state was lost or has no cursor.
     Interrupted,
     /// The target has another server, and its last deliveries cannot all be repeated.
     ServerChanged,
@@ -46,6 +48,7 @@ impl Gap {
             Self::NoCursor => {
                 "unless the sink is new, clear the target, and give the candidates lasting directories"
             }
+            Self::FirstLink(_) => "clear the target if that region ran before and has lost its log",
             Self::OtherTarget(_) => {
                 "clear the targets that are in use, and give each its own sink name"
             }
@@ -64,6 +67,7 @@ impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoCursor => f.write_str("started without a saved cursor"),
+            Self::FirstLink(region) => write!(f, "started to receive the changes of {region}"),
             Self::InvalidCursor => f.write_str("the saved cursor is invalid"),
             Self::Interrupted => f.write_str("every candidate was down, so changes may be missing"),
             Self::ServerChanged => f.write_str("the target's new server may lack recent changes"),

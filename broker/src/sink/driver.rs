@@ -16,7 +16,7 @@ use super::keeper::Keeper;
 use super::shared::SharedState;
 use super::status::Monitor;
 use super::target::DynSink;
-use super::{feed, workers};
+use super::{feed, roster, workers};
 
 /// How long a runner that was asked to stop keeps delivering.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,6 +47,7 @@ impl Driver {
     pub(super) async fn run(self) -> Result<(), ReplicatedError> {
         let Self { mesh, sink, monitor, key_request: _key_request, stop } = self;
         let (mesh, monitor, runtime) = (&mesh, &*monitor, mesh.runtime());
+        let _announcement = roster::announce(mesh);
         let shared = &tokio::select! {
             biased;
             () = mesh.closed() => return Ok(()),

@@ -1,20 +1,24 @@
 //! Reads the namespace's changes into the backlog, while this candidate is elected.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::sync::Notify;
-use weft::{Cursor, Flushed, Mesh, Watch, WatchEvent, WatchFilter};
+use weft::{Applied, Cursor, Flushed, Mesh, Watch, WatchEvent, WatchFilter};
 
-use super::change::changes;
+use super::change::{Change, Gap, changes};
 use super::election::RENEW_INTERVAL;
 use super::machine::Machine;
 use super::status::Monitor;
+use super::target::Accepts;
 
 /// The most events to read before the other tasks get a turn.
 const EVENTS_PER_TURN: usize = 1_024;
 /// The repair log keeps no record for longer, so a greater age is due to a wrong clock.
 const AGE_MAX: Duration = Duration::from_secs(3_600);
+/// The most regions to remember. The first link of any further one is a gap.
+const REGIONS_MAX: usize = 256;
 
 struct Feed<'a> {
     monitor: &'a Monitor,
@@ -23,6 +27,8 @@ struct Feed<'a> {
     last_flush: Option<Flushed>,
     /// Whether the records may have waited in the log, so that their timestamps tell their ages.
     is_catching_up: bool,
+    /// The peer ID and generation of the gateway that imported each region's first record.
+    importers: BTreeMap<String, (u64, u64)>,
 }
 
 /// Reads from `cursor` until the peer leaves. `renew` requests an early renewal of the cursor.
@@ -32,7 +38,8 @@ pub(super) async fn run(mesh: &Mesh, monitor: &Monitor, cursor: Option<Cursor>, 
         mesh.watch(cursor.into_iter().fold(filter, WatchFilter::after)).await
     };
     let (runtime, watch) = (mesh.runtime(), watch_after(cursor).await);
-    let mut feed = Feed { monitor, watch, last_flush: None, is_catching_up: true };
+    let mut feed =
+        Feed { monitor, watch, last_flush: None, is_catching_up: true, importers: BTreeMap::new() };
     let (mut renew_at, mut event) = (runtime.now() + RENEW_INTERVAL, None);
     loop {
         feed.read(event.take());
@@ -80,8 +87,25 @@ impl Feed<'_> {
         is_drained
     }
 
+    /// Returns the region whose link `record` starts, unless another gateway has imported from it.
+    /// Both regions have then forgotten their link, and maybe the last changes too.
+    fn first_link(&mut self, record: &Applied) -> Option<String> {
+        let (region, importer) = (record.region.as_ref()?, (record.peer, record.boot));
+        if !self.importers.contains_key(region) && self.importers.len() < REGIONS_MAX {
+            self.importers.insert(region.clone(), importer);
+        }
+        (record.is_first_link() && self.importers.get(region) == Some(&importer))
+            .then(|| region.clone())
+    }
+
     fn add(&mut self, event: WatchEvent) {
         let (Monitor { rules, runtime, .. }, mut age) = (self.monitor, Duration::ZERO);
+        if let WatchEvent::Applied(record) = &event
+            && rules.sink.accepts != Accepts::Events
+            && let Some(region) = self.first_link(record)
+        {
+            return self.monitor.add(age, Change::Gap(Gap::FirstLink(region)));
+        }
         match &event {
             WatchEvent::Applied(record) if self.is_catching_up => {
                 age = runtime.wall().saturating_sub(Duration::from_millis(record.version >> 16));

@@ -175,7 +175,8 @@ impl Sink for HttpSink {
     fn info(&self) -> SinkInfo {
         let accepts =
             if self.prefixes.is_some() { Accepts::KeysAndPrefixes } else { Accepts::Keys };
-        SinkInfo::new(&self.keys.template.server, accepts)
+        let route = Some(self.keys.template.digest(self.headers.host()));
+        SinkInfo { route, ..SinkInfo::new(&self.keys.template.server, accepts) }
             .prefix(&self.prefix)
             .batch_items_max(self.concurrency * ROUNDS_PER_BATCH)
     }

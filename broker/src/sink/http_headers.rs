@@ -40,6 +40,11 @@ impl Headers {
         }
         Ok(headers)
     }
+
+    /// Returns the `Host` header, which is empty unless it has a fixed value.
+    pub(super) fn host(&self) -> &[u8] {
+        self.fixed.get("host").map_or(&[], HeaderValue::as_bytes)
+    }
 }
 
 fn append(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), BrokerError> {

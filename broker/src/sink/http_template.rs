@@ -29,6 +29,8 @@ const OPTIONS: [&str; 4] = ["ca_file", "cert_file", "key_file", "password_file"]
 pub(super) struct Template {
     /// The scheme, the host and the options.
     pub(super) server: ServerUrl,
+    /// The path and query, with the placeholder.
+    target: String,
     before: String,
     after: String,
     /// Whether the placeholder has a `+`, so that a key is a path with an optional query.
@@ -79,7 +81,7 @@ impl Template {
         let sample = format!("{before}x{after}");
         // A key must not complete an escape that the template begins.
         let has_open_escape = before.bytes().rev().take(2).any(|byte| byte == b'%');
-        let template = Self { server, before, after, is_path };
+        let template = Self { server, target, before, after, is_path };
         if template.server.hosts().count() > 1 {
             return Err(invalid("it has several hosts; use one sink for each"));
         }
@@ -94,6 +96,16 @@ impl Template {
             )));
         }
         Ok(template)
+    }
+
+    /// Returns a digest of the path, the query and a `Host` header, which candidates compare.
+    ///
+    /// It is FNV-1a, folded to 16 bits so that it cannot identify a secret. It must not change.
+    pub(super) fn digest(&self, host: &[u8]) -> u16 {
+        let bytes = self.target.bytes().chain(host.to_ascii_lowercase());
+        let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+        let hash = bytes.fold(0x811c_9dc5, step).to_be_bytes();
+        u16::from_be_bytes([hash[0] ^ hash[2], hash[1] ^ hash[3]])
     }
 
     /// Returns the URLs for `key`, or the reason why there is no safe one.

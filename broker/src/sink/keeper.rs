@@ -33,7 +33,7 @@ pub(super) struct Keeper<'a> {
     /// When the file may be written again.
     file_at: Instant,
     /// Identifies the file's items, unless it must be written anyway.
-    in_file: Option<(usize, u64)>,
+    in_file: Option<(usize, u64, u64)>,
     /// The time of the last search, and the size that the namespace had.
     scanned: Option<(Instant, usize)>,
 }
@@ -59,11 +59,13 @@ impl<'a> Keeper<'a> {
             scanned: None,
         };
         keeper.read_set_aside();
-        let Some(path) = keeper.path.as_ref().filter(|_| !Bug::IgnoresFile.is(rules.bug)) else {
-            return keeper;
-        };
-        let gap = match Spool::load(path, mesh.cluster(), &rules.namespace) {
-            Ok(Some(spool)) => {
+        let path = keeper.path.as_ref().filter(|_| !Bug::IgnoresFile.is(rules.bug));
+        let loaded =
+            path.map_or(Ok(None), |path| Spool::load(path, mesh.cluster(), &rules.namespace));
+        let gap = match loaded {
+            Ok(Some(mut spool)) => {
+                // Adding these as new changes would undo a skip on another candidate.
+                spool.omit_shared(|id| shared.knows_item(id));
                 let age = runtime.wall().saturating_sub(Duration::from_secs(spool.since));
                 spool.items.into_iter().for_each(|item| monitor.add(age, Change::Item(item)));
                 keeper.history = spool.history;
@@ -72,6 +74,7 @@ impl<'a> Keeper<'a> {
             Ok(None) => None,
             Err(problem) => Some(Gap::Missed(problem)),
         };
+        let gap = gap.or_else(|| shared.has_stopped_without_cursor().then_some(Gap::Interrupted));
         keeper.was_interrupted = gap.is_some();
         gap.into_iter().for_each(|gap| monitor.add(Duration::ZERO, Change::Gap(gap)));
         keeper
@@ -101,7 +104,9 @@ impl<'a> Keeper<'a> {
             spool.items = machine.items().cloned().collect();
             self.file_at =
                 runtime.now() + FILE_INTERVAL + Duration::from_secs(machine.bytes() as u64 >> 21);
-            (spool.items.len(), if spool.items.is_empty() { 0 } else { machine.progress.issued })
+            spool.ids = machine.set_aside.ids();
+            let issued = if spool.items.is_empty() { 0 } else { machine.progress.issued };
+            (spool.items.len(), issued, spool.ids.iter().flatten().fold(0, |all, id| all ^ id))
         });
         if self.in_file != Some(contents) {
             let result = spool.save(path).map_err(|error| format!("{}: {error}", path.display()));
@@ -153,11 +158,22 @@ impl<'a> Keeper<'a> {
         );
         let saved = self.shared.get::<String>("target");
         let mut other = saved.clone().filter(|saved| *saved != own);
-        if saved.as_ref() != Some(&own) && monitor.status().active {
+        // Earlier releases change the target without its route, so the route names its target.
+        let route = self.shared.get::<(String, u16)>("route");
+        let route = route.filter(|(target, _)| *target == own).map(|(_, digest)| digest);
+        if other.is_none() && route.zip(sink.route).is_some_and(|(saved, own)| saved != own) {
+            other = Some(format!("another path, query or Host header at {}", sink.target));
+        }
+        if monitor.status().active {
             if let Some(other) = other.take() {
                 monitor.add(Duration::ZERO, Change::Gap(Gap::OtherTarget(other)));
             }
-            self.shared.set("target", &own, None).await?;
+            if let Some(digest) = sink.route.filter(|_| route != sink.route) {
+                self.shared.set("route", &(&own, digest), None).await?;
+            }
+            if saved.as_ref() != Some(&own) {
+                self.shared.set("target", &own, None).await?;
+            }
         }
         monitor.record_other_target(other);
         Ok(())
@@ -188,7 +204,12 @@ impl<'a> Keeper<'a> {
             result?;
         }
         for id in backlog.with(|machine, _| machine.set_aside.obsolete.clone()) {
-            self.shared.save_item(id, None).await?;
+            if backlog.with(|machine, _| machine.set_aside.skipped.contains(&id)) {
+                self.shared.skip_item(id).await?;
+                backlog.with(|machine, _| machine.set_aside.skipped.remove(&id));
+            } else {
+                self.shared.save_item(id, None).await?;
+            }
             backlog.with(|machine, _| machine.set_aside.obsolete.remove(&id));
         }
         Ok(())

@@ -27,6 +27,8 @@ pub(super) const BACKLOG_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// While no more can be set aside, an item is refused when it has failed this often among others
 /// that worked.
 const FAILURES_MAX: u8 = 3;
+/// A target that denies this many items in a row probably denies all, as with an expired token.
+const DENIALS_MAX: u8 = 3;
 
 /// Each lane has its own attempt in flight, so that slow work does not delay the keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +69,8 @@ pub(super) struct Machine {
     pub(super) server_changes: u64,
     /// The number of attempts in which the target applied something.
     successes: u64,
+    /// The items that the target has denied since then.
+    denials: u8,
     next_gap_number: u64,
 }
 
@@ -84,6 +88,7 @@ impl Machine {
             recent: Recent::default(),
             server_changes: 0,
             successes: 0,
+            denials: 0,
             next_gap_number: nonce,
         }
     }
@@ -116,11 +121,17 @@ impl Machine {
     pub(super) fn failure(&self) -> Option<&(BrokerError, Option<Item>)> {
         self.errors.iter().zip(&self.queues).find_map(|(error, queue)| {
             let is_set_aside = |item| self.set_aside.reason(item).is_some();
-            error.as_ref().filter(|(_, item)| queue.len() > 0 || item.iter().any(is_set_aside))
+            error.as_ref().filter(|(_, item)| {
+                if item.iter().any(is_set_aside) {
+                    self.denials >= DENIALS_MAX
+                } else {
+                    queue.len() > 0
+                }
+            })
         })
     }
 
-    /// Iterates over everything that awaits a delivery.
+    /// Iterates over everything that awaits a delivery, ending with what is set aside.
     pub(super) fn items(&self) -> impl Iterator<Item = &Item> {
         let delayed = self.delayed.iter().map(|(_, item, _)| item);
         self.queues.iter().flat_map(Queue::items).chain(delayed).chain(self.set_aside.items())
@@ -249,7 +260,9 @@ impl Machine {
         if let Some(slot) = self.errors.get_mut(lane as usize) {
             *slot = outcome.error.clone().filter(|_| !has_progress);
         }
-        self.successes += u64::from(has_progress);
+        if has_progress {
+            (self.successes, self.denials) = (self.successes + 1, 0);
+        }
         if let Some(server) = receipt.server.filter(|_| !outcome.applied.is_empty()) {
             self.recent.push(now, server, std::mem::take(&mut outcome.applied));
         }
@@ -282,6 +295,7 @@ impl Machine {
         for (index, ((item, mut entry), verdict)) in items.into_iter().zip(verdicts).enumerate() {
             match verdict {
                 Some(Verdict::Accepted) => self.finish(now, item, entry, outcome),
+                _ if entry.is_skipped => self.discard(entry),
                 Some(Verdict::Refused(reason)) => self.refuse(item, entry, reason, outcome),
                 Some(Verdict::Failed(error)) if self.isolates() => {
                     let reason = error.to_string();
@@ -299,6 +313,7 @@ impl Machine {
                             hold,
                             &mut self.progress,
                         );
+                        self.denials = self.denials.saturating_add((!is_at_fault).into());
                         is_cleared = true;
                     } else if entry.failures >= FAILURES_MAX {
                         let reason =
@@ -393,9 +408,10 @@ impl Machine {
     /// Gives up the key and the prefix with this text. Returns how many of them were waiting.
     pub(super) fn skip(&mut self, name: &[u8]) -> usize {
         let skip = |item: &Item| {
-            let entry = self.queues[usize::from(item.is_prefix())].remove(item);
+            let queue = &mut self.queues[usize::from(item.is_prefix())];
+            let (entry, is_in_flight) = (queue.remove(item), queue.skip_in_flight(item));
             let was_queued = entry.map(|entry| self.discard(entry)).is_some();
-            self.set_aside.remove(item, &mut self.progress) || was_queued
+            self.set_aside.skip(item, &mut self.progress) || was_queued || is_in_flight
         };
         [Item::Key(name.into()), Item::Prefix(name.into())].into_iter().filter(skip).count()
     }

@@ -34,9 +34,12 @@ mod progress;
 mod queue;
 mod recent;
 #[cfg(feature = "redis")]
+mod redis_info;
+#[cfg(feature = "redis")]
 mod redis_keys;
 #[cfg(feature = "redis")]
 mod redis_stream;
+mod roster;
 mod rules;
 #[cfg(feature = "s3")]
 mod s3;
@@ -64,6 +67,8 @@ pub use self::open::from_url;
 pub use self::redis_keys::RedisSink;
 #[cfg(feature = "redis")]
 pub use self::redis_stream::RedisStreamSink;
+#[doc(hidden)]
+pub use self::roster::SinkRoster;
 pub use self::rules::OnGap;
 #[cfg(feature = "s3")]
 pub use self::s3::S3Sink;

@@ -4,7 +4,7 @@
 //! therefore narrows a failing batch down to single items, and tries other items before those.
 
 use std::collections::BTreeMap;
-use std::mem::take;
+use std::mem::{replace, take};
 use std::time::Duration;
 
 use super::item::{Item, batch_of};
@@ -34,6 +34,8 @@ pub(super) struct Entry {
     pub(super) failed_after: Option<u64>,
     /// How often it has failed while the target accepted other items.
     pub(super) failures: u8,
+    /// Whether an operator gave it up while it was in flight.
+    pub(super) is_skipped: bool,
 }
 
 /// The effect of an attempt on the pace of its queue.
@@ -109,6 +111,7 @@ impl Queue {
                 second: progress.merge(entry.second, other.second),
                 failed_after: entry.failed_after.max(other.failed_after),
                 failures: entry.failures.max(other.failures),
+                is_skipped: false,
             };
         }
         self.bytes += item.bytes();
@@ -121,6 +124,12 @@ impl Queue {
         self.ready.remove(&entry.order).or_else(|| self.failed.remove(&entry.order));
         self.bytes -= item.bytes();
         Some(entry)
+    }
+
+    /// Makes the attempt in flight the last one for `item`. Returns `false` if it is not in flight.
+    pub(super) fn skip_in_flight(&mut self, item: &Item) -> bool {
+        let found = self.in_flight.iter_mut().find(|(other, _)| other == item);
+        found.is_some_and(|(_, entry)| !replace(&mut entry.is_skipped, true))
     }
 
     /// Returns when there is a batch to deliver.

@@ -7,6 +7,7 @@ use futures_util::future::{join_all, try_join_all};
 use redis::cluster_routing::Slot;
 use redis::{RedisError, RedisResult, cmd};
 
+use super::redis_info::InfoCheck;
 use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
 use crate::redis::{Connection, check_url, classify, connect_and_identify, identify};
 use crate::{BrokerError, ServerUrl};
@@ -24,7 +25,7 @@ const SCAN_COUNT: usize = 1_000;
 /// A deposed primary can accept deletions that its successor never receives, so after a change of
 /// primary the runner repeats the last minute's deliveries. It reports a gap if they exceed 64 MiB
 /// or another process made them. Without permission for `INFO`, a new server at the same address
-/// goes unnoticed.
+/// goes unnoticed, and the sink logs a warning.
 ///
 /// # Examples
 ///
@@ -39,6 +40,7 @@ pub struct RedisSink {
     prefix: String,
     /// A connection, and the identity of its server.
     connection: Option<(Connection, String)>,
+    info_check: InfoCheck,
 }
 
 impl RedisSink {
@@ -60,7 +62,7 @@ impl RedisSink {
             ));
         }
         check_url(&url, &[])?;
-        Ok(Self { url, prefix: prefix.into(), connection: None })
+        Ok(Self { url, prefix: prefix.into(), connection: None, info_check: InfoCheck::default() })
     }
 }
 
@@ -71,7 +73,12 @@ impl Sink for RedisSink {
 
     fn duplicate(&self) -> Option<DynSink> {
         let (url, prefix) = (self.url.clone(), self.prefix.clone());
-        Some(DynSink::new(Self { url, prefix, connection: None }))
+        Some(DynSink::new(Self {
+            url,
+            prefix,
+            connection: None,
+            info_check: self.info_check.clone(),
+        }))
     }
 
     async fn current_server(&mut self) -> Result<Option<String>, BrokerError> {
@@ -84,6 +91,7 @@ impl Sink for RedisSink {
             Some(connection) => connection,
             None => connect_and_identify(&self.url).await?,
         };
+        self.info_check.run(&self.url, &connection).await;
         receipt.server(&server);
         let is_cluster = self.url.variants().any(|variant| variant == "cluster");
         let result = match batch {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::redis_info::InfoCheck;
 use super::stream_options::StreamOptions;
 use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
 use crate::redis::{Connection, check_url, classify, connect_and_identify, identify};
@@ -35,6 +36,7 @@ pub struct RedisStreamSink {
     stream: StreamOptions,
     /// A connection, and the identity of its server.
     connection: Option<(Connection, String)>,
+    info_check: InfoCheck,
 }
 
 impl RedisStreamSink {
@@ -46,7 +48,12 @@ impl RedisStreamSink {
     /// names cannot be used.
     pub fn new(url: ServerUrl) -> Result<Self, BrokerError> {
         check_url(&url, &["maxlen", "stream"])?;
-        Ok(Self { stream: StreamOptions::parse(&url)?, url, connection: None })
+        Ok(Self {
+            stream: StreamOptions::parse(&url)?,
+            url,
+            connection: None,
+            info_check: InfoCheck::default(),
+        })
     }
 }
 
@@ -57,7 +64,12 @@ impl Sink for RedisStreamSink {
 
     fn duplicate(&self) -> Option<DynSink> {
         let (url, stream) = (self.url.clone(), self.stream.clone());
-        Some(DynSink::new(Self { url, stream, connection: None }))
+        Some(DynSink::new(Self {
+            url,
+            stream,
+            connection: None,
+            info_check: self.info_check.clone(),
+        }))
     }
 
     async fn current_server(&mut self) -> Result<Option<String>, BrokerError> {
@@ -71,6 +83,7 @@ impl Sink for RedisStreamSink {
             Some(connection) => connection,
             None => connect_and_identify(&self.url).await?,
         };
+        self.info_check.run(&self.url, &connection).await;
         receipt.server(&server);
         // Not a transaction: the client's task panics if the server rejects `MULTI`.
         let mut pipeline = redis::pipe();

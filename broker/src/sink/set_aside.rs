@@ -67,6 +67,8 @@ pub(super) struct SetAside {
     pub(super) unsaved: BTreeMap<Item, Option<Hold>>,
     /// The IDs to delete from the shared state.
     pub(super) obsolete: BTreeSet<u64>,
+    /// Those of them that an operator has skipped.
+    pub(super) skipped: BTreeSet<u64>,
     /// Whether this candidate is elected, and so retries by itself.
     is_active: bool,
     in_flight: Vec<Item>,
@@ -134,6 +136,19 @@ impl SetAside {
         self.obsolete.extend(entry.ids);
         self.bytes -= item.bytes();
         true
+    }
+
+    pub(super) fn skip(&mut self, item: &Item, progress: &mut Progress) -> bool {
+        self.skipped.extend(self.entries.get(item).into_iter().flat_map(|entry| &entry.ids));
+        self.remove(item, progress)
+    }
+
+    /// Returns the IDs of each of the [`items`](Self::items), or none if it has an unsaved change.
+    pub(super) fn ids(&self) -> Vec<Vec<u64>> {
+        let ids = |(item, entry): (&Item, &Entry)| {
+            if self.unsaved.contains_key(item) { Vec::new() } else { entry.ids.clone() }
+        };
+        self.entries.iter().map(ids).collect()
     }
 
     /// Notes that the shared state has `item` under `id`, which replaces its earlier IDs.

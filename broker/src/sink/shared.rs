@@ -4,9 +4,10 @@
 //! | --- | --- |
 //! | `candidate SINK PEER NAMESPACE` | The peer's generation in decimal |
 //! | `cursor SINK NAMESPACE` | The cursor |
-//! | `aside SINK NAMESPACE ID` | An item that is set aside, with the reason |
+//! | `aside SINK NAMESPACE ID` | An item that is set aside, with the reason, or `null` once skipped |
 //! | `sink_gap SINK NAMESPACE`, `sink_refused SINK NAMESPACE` | That finding, until it expires |
 //! | `target SINK NAMESPACE` | The address and prefix to which the last elected candidate delivered |
+//! | `route SINK NAMESPACE` | That target, and a digest of its HTTP path |
 //! | `server SINK NAMESPACE` | The server that received the last minute's deliveries |
 //! | `history SINK NAMESPACE` | A random ID, which shows a candidate that this state has survived |
 //!
@@ -33,7 +34,9 @@ pub(super) const STATE_NAMESPACE: &str = "weft.sinks";
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
 const SEARCH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Bounds the wait for space in the publish queue. Every write is repeated later.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A candidate that was down for longer restores the keys that were skipped in the meantime.
+const SKIP_RETENTION: Duration = Duration::from_secs(7 * 86_400);
 
 /// One sink's part of the shared state.
 pub(super) struct SharedState<'a> {
@@ -54,6 +57,27 @@ fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     serde_json::from_slice(value.strip_prefix(b"1 ")?).ok()
 }
 
+fn candidate_key(sink: &str, namespace: &str, peer: &str) -> String {
+    format!("candidate {sink} {peer} {namespace}")
+}
+
+/// Returns the sink and namespace to which an entry belongs, unless it is a candidate's.
+pub(super) fn owner(key: &[u8]) -> Option<(String, String)> {
+    let mut words = str::from_utf8(key).ok()?.split(' ');
+    words.next().filter(|field| *field != "candidate")?;
+    Some((words.next()?.to_owned(), words.next()?.to_owned()))
+}
+
+pub(super) fn is_registered(
+    values: &Replicated<Vec<u8>>,
+    sink: &str,
+    namespace: &str,
+    member: &Member,
+) -> bool {
+    let boot = values.get(candidate_key(sink, namespace, &member.name)).ok().flatten();
+    boot == Some(member.boot.to_string().into_bytes())
+}
+
 impl<'a> SharedState<'a> {
     /// Waits until this peer has copied the state from the other candidates.
     pub(super) async fn open(
@@ -67,8 +91,12 @@ impl<'a> SharedState<'a> {
         format!("{field} {} {}", self.monitor.name, self.monitor.rules.namespace)
     }
 
+    fn item_key(&self, id: u64) -> String {
+        format!("{} {id}", self.key("aside"))
+    }
+
     fn candidate_key(&self, peer: &str) -> String {
-        format!("candidate {} {peer} {}", self.monitor.name, self.monitor.rules.namespace)
+        candidate_key(&self.monitor.name, &self.monitor.rules.namespace, peer)
     }
 
     /// Returns the saved cursor, or `None` if the peer has left the mesh.
@@ -82,6 +110,14 @@ impl<'a> SharedState<'a> {
         let parse = |saved| String::from_utf8(saved).ok()?.strip_prefix("1 ")?.parse().ok();
         let cursor = saved.map(|saved| parse(saved).ok_or(Gap::InvalidCursor));
         self.mesh.is_running().then_some(cursor.unwrap_or(Err(Gap::NoCursor)))
+    }
+
+    /// Returns whether every candidate stopped before one could save a cursor, whose age would
+    /// otherwise reveal the downtime.
+    pub(super) fn has_stopped_without_cursor(&self) -> bool {
+        self.get::<String>("target").is_some()
+            && matches!(self.values.get(self.key("cursor")), Ok(None))
+            && !self.mesh.members().iter().any(|it| it.state.is_live() && self.is_registered(it))
     }
 
     /// Searches the repair log for the last save, which outlives the replicas by up to an hour.
@@ -156,7 +192,7 @@ impl<'a> SharedState<'a> {
 
     /// Saves or deletes an item that is set aside.
     pub(super) async fn save_item(&self, id: u64, item: Option<&Saved>) -> Result<(), WriteFailed> {
-        let key = format!("{} {id}", self.key("aside"));
+        let key = self.item_key(id);
         self.write(match item {
             Some(item) => self.values.set(key, &encode(item)),
             None => self.values.delete(key),
@@ -164,9 +200,18 @@ impl<'a> SharedState<'a> {
         .await
     }
 
+    /// Replaces an item with a mark, so that no candidate restores it from its file.
+    pub(super) async fn skip_item(&self, id: u64) -> Result<(), WriteFailed> {
+        self.write(self.values.set(self.item_key(id), &encode(&())).ttl(SKIP_RETENTION)).await
+    }
+
+    /// Returns whether an item is still set aside under `id`, or was skipped.
+    pub(super) fn knows_item(&self, id: u64) -> bool {
+        matches!(self.values.get(self.item_key(id)), Ok(Some(_)))
+    }
+
     pub(super) fn is_registered(&self, member: &Member) -> bool {
-        let boot = self.values.get(self.candidate_key(&member.name)).ok().flatten();
-        boot == Some(member.boot.to_string().into_bytes())
+        is_registered(&self.values, &self.monitor.name, &self.monitor.rules.namespace, member)
     }
 
     pub(super) async fn register(&self, own: &Member, ttl: Duration) -> Result<(), WriteFailed> {

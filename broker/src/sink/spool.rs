@@ -27,12 +27,34 @@ pub(super) struct Spool {
     /// The Unix time of the oldest change, in seconds.
     pub(super) since: u64,
     pub(super) items: Vec<Item>,
+    /// The IDs in the shared state of the last items, which are set aside. Earlier releases ignore
+    /// this field, and restore those items like the others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) ids: Vec<Vec<u64>>,
 }
 
 impl Spool {
     pub(super) fn new(cluster: &str, namespace: &str, history: String) -> Self {
         let (cluster, namespace) = (cluster.to_owned(), namespace.to_owned());
-        Self { version: VERSION, cluster, namespace, history, since: 0, items: Vec::new() }
+        Self {
+            version: VERSION,
+            cluster,
+            namespace,
+            history,
+            since: 0,
+            items: Vec::new(),
+            ids: Vec::new(),
+        }
+    }
+
+    /// Drops each item that is set aside under IDs which are all known.
+    pub(super) fn omit_shared(&mut self, is_known: impl Fn(u64) -> bool) {
+        let set_aside = self.items.split_off(self.items.len().saturating_sub(self.ids.len()));
+        for (item, ids) in set_aside.into_iter().zip(std::mem::take(&mut self.ids)) {
+            if ids.is_empty() || !ids.into_iter().all(&is_known) {
+                self.items.push(item);
+            }
+        }
     }
 
     /// Reads the file, if there is one. A file that is unusable is renamed, and the error says so.
@@ -87,6 +109,15 @@ mod tests {
             Spool { since: 1_798_000_000, items, ..Spool::new("shop", "pages", "c0ffee".into()) };
         assert_eq!(serde_json::to_string(&spool).unwrap(), FIXTURE.trim_end());
         assert_eq!(Spool::parse(format!("\u{feff} {FIXTURE}\r\n").as_bytes()).unwrap(), spool);
+    }
+
+    #[test]
+    fn item_is_omitted_only_if_all_its_ids_are_known() {
+        let text = include_str!("../../tests/fixtures/version-1-ids.sink");
+        let mut spool = Spool::parse(text.as_bytes()).unwrap();
+        assert_eq!(serde_json::to_string(&spool).unwrap(), text.trim_end());
+        spool.omit_shared(|id| id < 3);
+        assert_eq!(Vec::from_iter(spool.items.iter().map(Item::name)), [b"a", b"c", b"d"]);
     }
 
     #[test]

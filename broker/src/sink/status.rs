@@ -47,7 +47,8 @@ pub struct SinkStatus {
     pub active: bool,
     /// The candidate that this peer considers elected, once it has become a candidate itself.
     pub elected: Option<String>,
-    /// Whether the target accepted nothing in this peer's last attempt.
+    /// Whether the target accepted nothing in this peer's last attempt. Keys that it denies by name
+    /// count only from the third in a row.
     pub failing: bool,
     /// The keys, prefixes and events that the target has applied, not counting second deletes.
     pub delivered: u64,
@@ -263,6 +264,8 @@ impl Monitor {
         self.state().gaps.push(gap.to_string());
         let (code, severity) = if *gap == Gap::NoCursor {
             ("sink_no_cursor", Severity::Info)
+        } else if matches!(gap, Gap::FirstLink(_)) {
+            ("sink_region_linked", Severity::Info)
         } else {
             let status = &mut self.state().status;
             (status.gaps, status.last_gap) = (status.gaps + 1, Some(gap.to_string()));

@@ -85,6 +85,8 @@ pub struct SinkInfo {
     pub batch_items_max: usize,
     /// Whether the sink also accepts [`Batch::Prefixes`].
     pub batches_prefixes: bool,
+    /// A digest of the parts of the address that `target` omits because they can hold secrets.
+    pub(super) route: Option<u16>,
 }
 
 impl SinkInfo {
@@ -96,6 +98,7 @@ impl SinkInfo {
             prefix: String::new(),
             batch_items_max: 1_000,
             batches_prefixes: false,
+            route: None,
         }
     }
 

@@ -280,6 +280,39 @@ async fn saved_cursor_is_version_1_and_an_invalid_one_is_a_gap() {
 }
 
 #[tokio::test]
+async fn target_of_an_earlier_release_matches_any_path() {
+    let (mesh, server) = (start_peer("only", None).await, weft_test_support::ports::reserve());
+    let state = shared_state(&mesh).await;
+    let target = format!("1 {}", json!(format!("http://{server} with the prefix \"\"")));
+    // An earlier release writes no digest, and leaves that of a previous target in place.
+    state.set("route moved pages", &br#"1 ["previous",7]"#.to_vec()).await.unwrap();
+    for name in ["upgraded", "moved"] {
+        state.set(format!("cursor {name} pages"), &"1 0".into()).await.unwrap();
+        let key = format!("target {name} pages");
+        state.set(&key, &target.clone().into_bytes()).await.unwrap();
+        let sink = weft_broker::sink::HttpSink::new(&format!("http://{server}/a/{{key}}")).unwrap();
+        let runner = SinkRunner::builder(name, NAMESPACE, sink).start(&mesh).await.unwrap();
+        wait_until_async("it saves", TIMEOUT, async || runner.status().checkpoints > 0).await;
+        assert_eq!(runner.findings(), []);
+        assert_eq!(state.get(&key).unwrap().unwrap(), target.as_bytes());
+        let route = state.get(format!("route {name} pages")).unwrap().unwrap();
+        assert!(route.ends_with(b",17306]"), "{}", route.escape_ascii());
+    }
+}
+
+#[tokio::test]
+async fn downtime_before_the_first_cursor_is_a_gap() {
+    let (mesh, sink) = (start_peer("only", None).await, Recorder::new(Accepts::Events));
+    sink.log().is_down = true;
+    let (state, first) = (shared_state(&mesh).await, sink.run(&mesh).await);
+    wait_until_async("it fails", TIMEOUT, async || first.status().failing).await;
+    first.stop().await;
+    assert_eq!(state.get("cursor test pages").unwrap(), None);
+    let second = sink.run(&mesh).await;
+    wait_until_async("it reports a gap", TIMEOUT, async || second.status().gaps == 1).await;
+}
+
+#[tokio::test]
 async fn second_delete_repeats_each_deletion() {
     let (mesh, sink) = (start_peer("only", None).await, Recorder::new(Accepts::Keys));
     let builder = sink.builder("test").second_delete(Duration::from_millis(200));

@@ -16,7 +16,10 @@ pub(super) async fn metrics(State(admin): State<Admin>) -> impl IntoResponse {
     let mut families = agent_families(admin.gates().iter().all(|gate| gate.open));
     families.extend(peer::families(&admin.mesh.inspector().local(), &admin.mesh.members()));
     families.extend(snapshot_families(&admin.namespaces.snapshots()));
-    families.extend(sink_families(&admin.sinks()));
+    let sinks = admin.sinks();
+    #[cfg(feature = "brokers")]
+    let sinks = with_stopped_sinks(&admin, sinks);
+    families.extend(sink_families(&sinks));
     families.extend(admin.resp_status().iter().flat_map(resp_families));
     #[cfg(feature = "strong")]
     families.extend(admin.mesh.strong_metrics().iter().flat_map(super::strong::metrics::families));
@@ -83,6 +86,17 @@ fn snapshot_families(snapshots: &[SnapshotStatus]) -> Vec<Family> {
             |file| file.failures as f64,
         ),
     ]
+}
+
+/// Adds the sinks that no peer runs as inactive, because an absent series raises no alert.
+#[cfg(feature = "brokers")]
+fn with_stopped_sinks(admin: &Admin, mut sinks: Vec<SinkStatus>) -> Vec<SinkStatus> {
+    for (name, _) in admin.sink_roster.iter().flat_map(|roster| roster.stopped()) {
+        if sinks.iter().all(|sink| sink.name != name) {
+            sinks.push(SinkStatus { name, ..SinkStatus::default() });
+        }
+    }
+    sinks
 }
 
 fn sink_families(sinks: &[SinkStatus]) -> Vec<Family> {

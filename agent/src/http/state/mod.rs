@@ -57,6 +57,9 @@ pub(crate) struct Admin {
     /// Reports the state of the Redis-protocol server, if there is one.
     resp: Option<Arc<dyn Fn() -> RespStatus + Send + Sync>>,
     pub(crate) sinks: Arc<[Box<dyn RunningSink>]>,
+    /// The sinks of other peers. `None` in an embedded interface.
+    #[cfg(feature = "brokers")]
+    pub(crate) sink_roster: Option<Arc<weft_broker::sink::SinkRoster>>,
     /// Add the agent's own state to the peer's summary.
     annotations: Vec<Arc<Annotation>>,
 }
@@ -93,6 +96,8 @@ impl Admin {
             control: None,
             resp: None,
             sinks: Arc::default(),
+            #[cfg(feature = "brokers")]
+            sink_roster: None,
         }
     }
 

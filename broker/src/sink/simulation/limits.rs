@@ -158,3 +158,41 @@ fn retry_that_is_requested_during_an_attempt_follows_it() {
     }
     assert_eq!(machine.poll_batch(now, Lane::Retries), None);
 }
+
+#[test]
+fn sink_fails_only_after_several_denied_keys_in_a_row() {
+    let (mut machine, mut now) = (machine(None), ZERO);
+    let failing = [0, 1, 2, 3, 4].map(|number| {
+        add(&mut machine, number, 0);
+        attempt(&mut machine, &mut now, |_, receipt| {
+            if number != 3 {
+                receipt.fail(0, BrokerError::misconfigured("403"));
+            }
+            true
+        });
+        machine.failure().is_some()
+    });
+    assert_eq!(failing, [false, false, true, false, false]);
+}
+
+#[test]
+fn key_that_fails_among_others_is_no_failure_of_the_sink() {
+    let (mut machine, mut now) = (machine(None), ZERO);
+    (0..2).for_each(|number| add(&mut machine, number, 0));
+    while machine.queued() > 0 {
+        attempt(&mut machine, &mut now, |keys, _| !keys.contains(&0));
+    }
+    assert_eq!((machine.set_aside.items().len(), machine.failure()), (1, None));
+}
+
+#[test]
+fn skip_covers_a_key_in_flight() {
+    let mut machine = machine(None);
+    add(&mut machine, 0, 0);
+    machine.progress.push(weft::Cursor::default());
+    let batch = machine.poll_batch(ZERO, Lane::Main).unwrap();
+    assert_eq!(machine.skip(&0_usize.to_be_bytes()), 1);
+    let error = Some(BrokerError::unavailable("timeout"));
+    machine.handle_attempt(ZERO, Lane::Main, &batch, Receipt::default(), error);
+    assert!(machine.items().next().is_none() && machine.progress.take_safe().is_some());
+}

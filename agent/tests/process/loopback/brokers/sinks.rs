@@ -9,7 +9,7 @@ use redis::{Commands as _, Connection};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 use weft_test_support::servers::Server;
-use weft_test_support::wait_until;
+use weft_test_support::{ports, wait_until};
 
 use super::{SECRET, client, has_finding, status, weft_with};
 use crate::agents::Agent;
@@ -227,6 +227,9 @@ fn http_sink_sends_its_headers_and_reload_reports_changes() {
         accepted.is_some()
     });
     let (mut stream, _) = accepted.unwrap();
+    // On macOS, an accepted socket inherits the listener's mode.
+    stream.set_nonblocking(false).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let lines = BufReader::new(&stream).lines().map_while(Result::ok);
     let request = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
     stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
@@ -250,6 +253,133 @@ fn http_sink_sends_its_headers_and_reload_reports_changes() {
     fs::write(&config, text.replace("PURGE", "two words")).unwrap();
     assert_eq!(client(&agent, &["reload"]).0, 78);
     assert!(!(client(&agent, &["status", "-o", "json"]).1 + &agent.log()).contains(SECRET));
+}
+
+/// Returns a file with the sink `cdn`, whose target is down.
+fn idle_sink() -> NamedTempFile {
+    file(&table("cdn", &format!("http://{}/{{key}}", ports::reserve()), ""))
+}
+
+fn start_plain(name: &str, seed: &Agent) -> Agent {
+    Agent::start(loopback_agent(name).with("--seed", seed.mesh()))
+}
+
+/// Stops the only candidate of a sink, and returns the agent that remains.
+fn stop_only_candidate(config: &NamedTempFile) -> Agent {
+    let candidate = start("a", config, None);
+    wait_until("the sink starts", TIMEOUT, || sink(&candidate)["active"] == true);
+    let other = start_plain("b", &candidate);
+    wait_until("the other agent knows the sink", TIMEOUT, || {
+        other.log().contains("monitoring a sink")
+    });
+    assert!(!has_finding(&other, "sink_no_candidate"));
+    assert!(client(&other, &["sink", "dismiss", "cdn"]).1.contains("has no sink"));
+    assert!(candidate.terminate(TIMEOUT).success());
+    wait_until("the sink is missed", TIMEOUT, || has_finding(&other, "sink_no_candidate"));
+    other
+}
+
+#[test]
+fn sink_without_a_candidate_is_reported_until_it_is_retired() {
+    const SAMPLE: &str = "weft_sink_active{sink=\"cdn\"} 0";
+    let other = stop_only_candidate(&idle_sink());
+    let (_, report) = client(&other, &["doctor"]);
+    assert!(report.contains("sink cdn: no peer"), "{report}");
+    let later = start_plain("c", &other);
+    wait_until("a new agent misses it too", TIMEOUT, || has_finding(&later, "sink_no_candidate"));
+    assert!(later.get("/metrics").unwrap().contains(SAMPLE));
+
+    assert_eq!(client(&later, &["sink", "dismiss", "cdn"]), (0, "1 dismissed\n".to_owned()));
+    for agent in [&other, &later] {
+        wait_until("the sink is retired", TIMEOUT, || !has_finding(agent, "sink_no_candidate"));
+        assert!(!agent.get("/metrics").unwrap().contains(SAMPLE));
+    }
+}
+
+#[test]
+fn candidate_that_returns_without_its_directory_reports_a_gap() {
+    let config = idle_sink();
+    let other = stop_only_candidate(&config);
+    // The agent that logged the cursor is replaced too.
+    let later = start_plain("c", &other);
+    wait_until("a new agent misses it too", TIMEOUT, || has_finding(&later, "sink_no_candidate"));
+    assert!(other.terminate(TIMEOUT).success());
+    let candidate = start("a", &config, Some(&later));
+    wait_until("the downtime is a gap", TIMEOUT, || has_finding(&candidate, "sink_gap"));
+    assert!(!has_finding(&candidate, "sink_no_cursor"));
+    wait_until("the sink is back", TIMEOUT, || !has_finding(&later, "sink_no_candidate"));
+}
+
+#[test]
+fn skip_fails_until_the_sink_has_restored_its_keys() {
+    let config = idle_sink();
+    let spec = loopback_agent("a").with("--config", config.path().display());
+    let agent = Agent::start(spec.with("--min-members", 2));
+    let (code, message) = client(&agent, &["sink", "skip", "cdn", "--all"]);
+    assert!(code != 0 && message.contains("is not running"), "{message}");
+}
+
+#[test]
+fn candidates_compare_http_paths_without_showing_them() {
+    let server = ports::reserve();
+    let [old, new, host] = [("old", ""), ("new", ""), ("old", "headers.Host = 'shop.example'")]
+        .map(|(path, rest)| {
+            file(&table("cdn", &format!("http://{server}/{SECRET}/{path}/{{key}}"), rest))
+        });
+    let first = start("a", &old, None);
+    wait_until("the sink starts", TIMEOUT, || sink(&first)["active"] == true);
+    let [second, third, same] =
+        [("b", &new), ("c", &host), ("d", &old)].map(|(name, it)| start(name, it, Some(&first)));
+    for agent in [&second, &third] {
+        wait_until("the targets differ", TIMEOUT, || has_finding(agent, "sink_targets_differ"));
+    }
+    wait_until("the last stands by", TIMEOUT, || sink(&same)["elected"] == "a");
+    assert!(!has_finding(&same, "sink_targets_differ"));
+    assert!(first.terminate(TIMEOUT).success());
+    wait_until("the takeover is a gap", TIMEOUT, || has_finding(&second, "sink_gap"));
+    wait_until("the path has changed", TIMEOUT, || has_finding(&same, "sink_targets_differ"));
+    assert!(!second.log().contains(SECRET));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn redis_sinks_work_without_info_and_warn_once() {
+    for (scheme, query, rule, warnings) in [
+        ("redis", "", "~* +unlink +scan", 1),
+        ("redis+streams", "?stream=feed", "~feed +xadd", 1),
+        ("redis", "", "~* +unlink +scan +info", 0),
+    ] {
+        let server =
+            Server::redis(&Vec::from_iter(format!("--user sink on nopass {rule}").split(' ')));
+        let config =
+            file(&table("app", &format!("{scheme}://sink:any@{}{query}", server.addr()), ""));
+        let agent = start("a", &config, None);
+        for count in 1..=3 {
+            agent.invalidate(NAMESPACE, &[&count.to_string()]).unwrap();
+            wait_until("it delivers", TIMEOUT, || {
+                sink(&agent)["delivered"].as_u64() >= Some(count)
+            });
+        }
+        wait_until("it warns", TIMEOUT, || agent.log().matches("+info").count() == warnings);
+        assert_eq!(sink(&agent)["failures"], 0);
+    }
+}
+
+#[test]
+fn namespace_that_looks_like_a_list_or_pattern_gets_advice() {
+    let app = table("app", "redis://127.0.0.1:1", "");
+    for (value, expected_code, advice) in [
+        ("'users,pages'", 0, "one [[sink]] table for each"),
+        ("'users;pages'", 0, "one [[sink]] table for each"),
+        ("'*'", 0, "one [[sink]] table for each"),
+        ("'users, pages'", 78, "one [[sink]] table for each"),
+        ("['users', 'pages']", 78, "one [[sink]] table for each"),
+        ("'users'\nprefix = 'site:*'", 0, "omit the `*`"),
+    ] {
+        let config = file(&app.replace(&format!("\"{NAMESPACE}\""), value));
+        let (code, message) = weft_with(&["config", "check", config.path().to_str().unwrap()], &[]);
+        assert!(code == expected_code && message.contains(advice), "{value}: {message}");
+    }
 }
 
 #[test]

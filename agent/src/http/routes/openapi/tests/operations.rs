@@ -30,6 +30,7 @@ const EMBEDDED: &str = "The peer is embedded in a service, which controls its ow
 const KEY_REFUSED: &str = "The change was refused. The error names any peers it would cut off.";
 const NOT_REPLICATED: &str = "The peer does not replicate the namespace, or is not an agent.";
 const NO_SINK: &str = "This agent does not have the sink.";
+const SINK_NOT_RUNNING: &str = "The sink is not running on this agent, or the agent is busy.";
 
 /// Lists the operations of one tag, each with its doc comment and operation ID.
 macro_rules! describe {
@@ -447,13 +448,15 @@ fn sinks() -> Vec<Operation> {
         list_sink_keys: post("/v1/sinks/list")
             .body::<SinkRequest>(r#"{"sink": "cdn"}"#)
             .returns::<SetAsideDocument>()
-            .error(404, NO_SINK);
+            .error(404, NO_SINK)
+            .error(503, SINK_NOT_RUNNING);
 
         /// Retry a sink's set-aside keys.
         retry_sink_keys: post("/v1/sinks/retry")
             .body::<SinkRequest>(r#"{"sink": "cdn"}"#)
             .returns::<SinkResponse>()
-            .error(404, NO_SINK);
+            .error(404, NO_SINK)
+            .error(503, SINK_NOT_RUNNING);
 
         /// Skip a sink's set-aside keys.
         ///
@@ -461,15 +464,18 @@ fn sinks() -> Vec<Operation> {
         skip_sink_keys: post("/v1/sinks/skip")
             .body::<SkipRequest>(r#"{"sink": "cdn", "all": true}"#)
             .returns::<SinkResponse>()
-            .error(404, NO_SINK);
+            .error(404, NO_SINK)
+            .error(503, SINK_NOT_RUNNING);
 
         /// Dismiss a sink's gaps and refusals.
         ///
-        /// Ends the sink's `sink_gap` and `sink_refused` findings.
+        /// Ends the sink's `sink_gap` and `sink_refused` findings. If no peer runs the sink, any
+        /// agent instead retires it, which deletes its saved state and ends `sink_no_candidate`.
         dismiss_sink_findings: post("/v1/sinks/dismiss")
             .body::<SinkRequest>(r#"{"sink": "cdn"}"#)
             .returns::<SinkResponse>()
-            .error(404, NO_SINK);
+            .error(404, NO_SINK)
+            .error(503, SINK_NOT_RUNNING);
     }
 }
 

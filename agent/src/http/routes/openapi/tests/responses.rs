@@ -51,7 +51,11 @@ impl Control for Stub {
 
 impl RunningSink for Stub {
     fn status(&self) -> SinkStatus {
-        SinkStatus { name: "cdn".to_owned(), ..SinkStatus::default() }
+        SinkStatus {
+            name: "cdn".to_owned(),
+            elected: Some("a".to_owned()),
+            ..SinkStatus::default()
+        }
     }
 
     fn set_aside(&self) -> Vec<SetAsideKey> {
