@@ -6,10 +6,10 @@ import { brotliCompressSync } from "node:zlib";
 import { buildSync } from "esbuild";
 import { minify } from "terser";
 
-const BROTLI_BYTES_MAX = 8_000;
+const BROTLI_BYTES_MAX = 9_000;
 /** Properties to rename. None may be public, stored, broadcast or used on a built-in. */
 const INTERNAL = [
-  "changed|commit|count|end|entry|fallBack|fill|inOrder|isLive|lifetime|makeRoom|move|newWriteId",
+  "changed|commit|end|entry|fallBack|fill|inOrder|isLive|lifetime|makeRoom|move|newWriteId",
   "noteChange|onChange|onMove|post|prepare|quietUntil|receive|rejoin|share|start|state|sync",
   "byKey|expiredEarly|throwIfRecent|ticket",
 ].join("|");

@@ -15,7 +15,7 @@ export default defineConfig({
         extends: true,
         test: {
           name: "firefox",
-          include: ["tests/{example,faults,quota}.test.ts"],
+          include: ["tests/{example,faults,quota,roles,sessions}.test.ts"],
           env: { WEFT_BROWSER: "firefox" },
         },
       },

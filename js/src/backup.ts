@@ -1,4 +1,4 @@
-// Keeps the queued writes in `localStorage` while the database is rebuilt.
+// Recovers the queued writes that release 03dc0ac3 keeps in `localStorage` during a rebuild.
 //
 // The name of the item contains the version of its format.
 
@@ -14,25 +14,10 @@ export function readBackup<V>(name: string): Write<V>[] {
   }
 }
 
-/** Replaces the backup. Returns `false` if the writes do not fit, or JSON would change them. */
-export function writeBackup<V>(name: string, writes: Write<V>[]): boolean {
+export function clearBackup(name: string): void {
   try {
-    if (writes.every(isJson)) {
-      localStorage.setItem(PREFIX + name, JSON.stringify(writes));
-      return true;
-    }
+    localStorage.setItem(PREFIX + name, "[]");
   } catch {
-    // `localStorage` is full or missing, or a value is cyclic.
+    // `localStorage` is missing, or is full and has no backup.
   }
-  return !writes.length;
-}
-
-/** A property that is `undefined` reads the same after JSON has omitted it. */
-function isJson(value: unknown): boolean {
-  if (Array.isArray(value)) {
-    return !value.includes(undefined) && value.every(isJson);
-  }
-  return value && typeof value === "object"
-    ? value.constructor === Object && Object.values(value).every(isJson)
-    : typeof value !== "number" || isFinite(value);
 }

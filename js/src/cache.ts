@@ -133,6 +133,8 @@ export function createCache<V>(
       isQuotaError(error) ? retry(error) : fallBack(error);
     const isShared = await store()
       .catch(ifFull((error) => makeRoom(error, isWrite).then(() => store())))
+      // Firefox reclaims the space of deleted entries only after another quota error.
+      .catch(ifFull((error) => (isWrite ? store() : Promise.reject(error as Error))))
       // An entry that still does not fit stays in this tab's memory.
       .catch(ifFull((error) => (isWrite ? refuse(error) : store(true).catch(fallBack))));
     if (!isShared) {

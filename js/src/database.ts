@@ -13,7 +13,7 @@ export const TABLES = ["rows", "writes"];
 const SCRATCH = "weft-scratch";
 const STATE_KEY = 0;
 /** Some browsers never answer a request, and a frozen tab can block one. */
-const TIMEOUT_MS = 10_000;
+export const TIMEOUT_MS = 10_000;
 
 /**
  * `strict` waits for the disk. `relaxed` survives a crash of the browser, but not of the system.
@@ -150,6 +150,12 @@ export function writeState<V>([rows, table]: Tables, state: State<V>, before?: S
     }
   });
   rows.put({ ...state, writes: undefined }, STATE_KEY);
+}
+
+/** Deletes the entries and keeps the state. A full quota admits a transaction that only deletes. */
+export function deleteEntries(database: IDBDatabase): Promise<unknown> {
+  // All strings sort after the state's key.
+  return transact(database, "relaxed", ([rows]) => result(rows.delete(IDBKeyRange.lowerBound(""))));
 }
 
 export function isQuotaError(error: unknown): boolean {

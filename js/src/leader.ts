@@ -9,14 +9,21 @@ import { aborted, childOf, newId, openChannel, sleep, webLocks, whileActive } fr
 /** A leader must answer each probe before the next. Browsers throttle timers, but not messages. */
 const PROBE_INTERVAL_MS = 5_000;
 
-/** A leader's answer is the time of its claim, and a random text that breaks ties. */
-type Message = "probe" | "resigned" | [claimedAt: number, id: string];
+/** The prefix of the lock for a store's stream. The lock for its queue has the store's name. */
+export const STREAM_LOCK = "events:";
 
-/** Calls `lead` whenever this tab becomes the leader, with a signal that ends its turn. */
+/** A leader's answer is the time of its claim, a random text that breaks ties, and its priority. */
+type Message = "probe" | "resigned" | [claimedAt: number, id: string, hasPriority?: boolean];
+
+/**
+ * Calls `lead` whenever this tab becomes the leader, with a signal that ends its turn. A tab with
+ * priority replaces a leader without it.
+ */
 export function inOneTab(
   name: string,
   signal: AbortSignal,
   lead: (turn: AbortSignal) => void,
+  hasPriority = false,
 ): void {
   whileActive(signal, async (active) => {
     const id = newId();
@@ -37,8 +44,13 @@ export function inOneTab(
         }
       } else {
         isAnswered = true;
-        const [otherAt, other] = message;
-        if (!locks && (otherAt === claimedAt ? other > id : otherAt > claimedAt)) {
+        const [otherAt, other, otherHasPriority] = message;
+        if (hasPriority && !otherHasPriority) {
+          if (!(locks && isLeading)) {
+            claimedAt = Math.max(claimedAt, otherAt);
+            claim(true);
+          }
+        } else if (!locks && (otherAt === claimedAt ? other > id : otherAt > claimedAt)) {
           claimedAt = otherAt;
           stepDown();
         }
@@ -47,7 +59,7 @@ export function inOneTab(
 
     function announce(): void {
       if (isLeading) {
-        post([claimedAt, id]);
+        post([claimedAt, id, hasPriority]);
       }
     }
 

@@ -101,7 +101,7 @@ export function createLink<V>(
   const rejoin = (isFull?: boolean): Promise<void> =>
     (rejoining ??= claim(isFull).finally(() => (rejoining = undefined)));
 
-  /** Rebuilds a full database. Unless `isUrgent`, entries that never fit must not cause a loop. */
+  /** Frees a full database. Unless `isUrgent`, entries that never fit must not cause a loop. */
   async function makeRoom(error: unknown, isUrgent?: boolean): Promise<void> {
     if (isUrgent || Date.now() - rejoinedAt > BACKOFF_MAX_MS) {
       fallBack(error);

@@ -1,24 +1,27 @@
 // Opens a store's database for the latest session, and removes the data of any other.
 //
-// A full database is deleted and rebuilt without its entries. Deleting rows does not help in
-// Chromium: it takes more space, until later writes cause a compaction, and those are refused.
+// A full database is deleted and rebuilt, since Chromium may keep the space of deleted rows. While
+// writes are queued, only its entries are deleted, because no copy of the queue would be durable.
 
-import { readBackup, writeBackup } from "./backup.js";
+import { clearBackup, readBackup } from "./backup.js";
 import {
   TABLES,
   type Tables,
   type WriteRow,
   deleteDatabase,
+  deleteEntries,
   flush,
   openDatabase,
 } from "./database.js";
 import { isQuotaError, readState, result, transact, writeState } from "./database.js";
-import { latest, recordLogin, recordedLogin } from "./login.js";
+import { STREAM_LOCK } from "./leader.js";
+import { hasLocalStorage, latest, readLogin, recordLogin, recordedLogin } from "./login.js";
+import { UNCONFIRMED, isDoubtful, oldTabUntil, recordUpgrade } from "./restore.js";
 import { type Login, type State, beginConnecting, emptyState, nextState } from "./state.js";
 import type { Write } from "./types.js";
 import { backOff, webLocks } from "./util.js";
 
-/** The space of a deleted database becomes free a little later. These retries take 2 to 4 s. */
+/** The space of deleted data becomes free a little later. These retries take 2 to 4 s. */
 const REBUILD_RETRIES_MAX = 4;
 
 /** The new state, the writes of other sessions, and the database or the reason for having none. */
@@ -30,10 +33,11 @@ export type Claim<V> = [
 ];
 
 /**
- * Stores a new login, or without one restores the latest.
+ * Stores a new login, or without one restores the latest. If that is in doubt, it opens no session
+ * and deletes nothing.
  *
  * A tab that returns from memory passes its earlier `login` and `rejoin`, which amends the state.
- * `isFull` rebuilds the database even if the state still fits.
+ * `isFull` makes room even if the state still fits.
  */
 export async function claimSession<V>(
   name: string,
@@ -42,12 +46,30 @@ export async function claimSession<V>(
   rejoin?: (state: State<V>, stored: State<V> | undefined, tables: Tables) => void,
   isFull?: boolean,
 ): Promise<Claim<V>> {
+  const refusal: Claim<V> = [
+    emptyState(latest(), schema, undefined, []),
+    [],
+    undefined,
+    UNCONFIRMED,
+  ];
+  // A tab whose database failed has recorded its login only in `localStorage`.
+  if (!login && !hasLocalStorage()) {
+    return refusal;
+  }
   let database: IDBDatabase | undefined;
   let stored: State<V> | undefined;
   let writes = readBackup<V>(name);
   /** The state of the database that this claim has deleted. */
   let rebuilt: State<V> | undefined;
+  /** Set once this claim has chosen to delete only the entries. */
+  let isEvicting: boolean | undefined;
+  let isRefused: boolean | undefined;
+  /** The names of the held locks, if the origin has Web Locks. */
+  let held: (string | undefined)[] | undefined;
   const isNew = login && !rejoin;
+  const [recorded, trustedSince] = isNew
+    ? []
+    : await Promise.all([readLogin(name), oldTabUntil(name)]);
   const winner = (): Login => {
     // A new login replaces the stored one, even if the clock has gone back.
     const isValid = !isNew && (login || !stored?.isUnconfirmed);
@@ -55,6 +77,7 @@ export async function claimSession<V>(
       isValid ? stored : undefined,
       rebuilt,
       login,
+      recorded,
       recordedLogin(name),
     );
     return { session, since: Math.max(since, stored?.since ?? 0) };
@@ -62,20 +85,31 @@ export async function claimSession<V>(
   const foreign = ({ session }: Login): Write<V>[] =>
     writes.filter((write) => write.session !== session);
 
-  async function claim(tables: Tables, hasLeader?: boolean): Promise<Claim<V>> {
+  async function claim(tables: Tables): Promise<Claim<V>> {
     stored = await readState<V>(tables);
     // The writes outlive a corrupt state.
     writes =
       stored?.writes ?? (await result<WriteRow<V>[]>(tables[1].getAll())).map((row) => row.write);
     writes = stored || writes[0] ? writes : readBackup(name);
+    const hasEntries = isFull && (await result<number>(tables[0].count())) > 1;
     const owner = winner();
+    const hasLeader = held?.includes(name);
+    const hasStream = held?.includes(STREAM_LOCK + name);
+    if (stored && !stored.queueSeq && (hasLeader ?? true)) {
+      recordUpgrade(name);
+    }
+    // An open tab would have heard of a login in a tab of format 1.
+    const since = hasLeader || hasStream ? 0 : trustedSince;
+    if ((isRefused ??= !login && isDoubtful(owner, stored, !!writes[0], since))) {
+      throw new Error(UNCONFIRMED);
+    }
     // A tab whose session has ended must not impose its schema on the next one.
     const isOutsider = login && login.session !== owner.session;
     let state: State<V>;
     if (stored && stored.session === owner.session && (stored.schema === schema || isOutsider)) {
       state = { ...nextState(stored), ...owner };
       state.isUnconfirmed &&= !isNew;
-      if (!hasLeader) {
+      if (!hasStream) {
         beginConnecting(state);
       }
     } else {
@@ -83,18 +117,20 @@ export async function claimSession<V>(
       state = emptyState(owner, schema, stored, writes);
     }
     rejoin?.(state, stored, tables);
-    if (isFull && !rebuilt && stored && writeBackup(name, state.writes)) {
+    if (isFull && !rebuilt && stored && !state.writes[0]) {
       rebuilt = state;
       if (!recordedLogin(name) && !state.isUnconfirmed) {
-        recordLogin(name, state.session);
+        void recordLogin(name, state.session);
       }
-      // Requested within this transaction, so that no other tab accepts a write after the backup.
+      // Requested within this transaction, so that no other tab accepts a write before it.
       void deleteDatabase(name);
       throw new DOMException("", "QuotaExceededError");
     }
-    if (isFull) {
-      // In Firefox, the backup counts towards the same quota, but deleting rows frees space.
-      tables[0].clear();
+    if (isFull && !isEvicting && hasEntries) {
+      isEvicting = true;
+      // Runs after this transaction, whose changes would not fit.
+      deleteEntries(database!).catch(() => undefined);
+      throw new DOMException("", "QuotaExceededError");
     }
     writeState(tables, state, stored);
     return [state, foreign(state), database];
@@ -103,29 +139,32 @@ export async function claimSession<V>(
   for (let retries = 0; ; isFull = true) {
     try {
       await (isFull && flush());
-      const locks = await webLocks()?.query();
-      const hasLeader = locks?.held?.some((lock) => lock.name === name);
+      held = (await webLocks()?.query())?.held?.map((lock) => lock.name);
       database = await openDatabase(name);
-      const claimed = await transact(database, "strict", (tables) => claim(tables, hasLeader));
-      // Throws if another tab has begun a rebuild, and so needs the backup.
+      const claimed = await transact(database, "strict", claim);
+      // Throws if another tab has begun a rebuild, and so may need the backup.
       database.transaction(TABLES);
-      writeBackup(name, []);
+      clearBackup(name);
       return claimed;
     } catch (error) {
       database?.close();
+      if (isRefused) {
+        return refusal;
+      }
+      const isFreeing = rebuilt ?? isEvicting;
       const state = emptyState(winner(), schema, stored, writes);
       const isLogout = login && state.session === undefined;
       const lacksTables = database && database.objectStoreNames.length < TABLES.length;
       if (foreign(state)[0]) {
-        writeBackup(name, []);
+        clearBackup(name);
       }
       // Another user's data must go, even if the database cannot be written. The caller retries.
       if (isLogout || lacksTables || (stored && stored.session !== state.session)) {
         const deletion = deleteDatabase(name);
         // If the database did not open, IndexedDB may never answer.
         await (database && deletion);
-      } else if (isQuotaError(error) && (rebuilt ? retries < REBUILD_RETRIES_MAX : !isFull)) {
-        await (rebuilt && backOff(retries++));
+      } else if (isQuotaError(error) && (isFreeing ? retries < REBUILD_RETRIES_MAX : !isFull)) {
+        await (isFreeing && backOff(retries++));
         continue;
       }
       return [state, foreign(state), undefined, String(error)];

@@ -3,7 +3,7 @@
 import { type Cache, createCache, refuse } from "./cache.js";
 import { createDiscards } from "./discards.js";
 import { type Failure, type Failures, createFailures } from "./failures.js";
-import { inOneTab } from "./leader.js";
+import { STREAM_LOCK, inOneTab } from "./leader.js";
 import { type Refresh, createLoads } from "./loads.js";
 import { isSuperseded, recordLogin } from "./login.js";
 import { claimSession } from "./session.js";
@@ -46,6 +46,8 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
   /** The number of subscribers of each key, and under `undefined` of all keys. */
   const subscribers = new Map<string | undefined, number>();
   const discards = createDiscards(options.onDiscard);
+  /** Why a session was not restored, or a logout has not reached the database. */
+  let sessionError: string | undefined;
   let status: Status;
   /** Calls wait for earlier writes and changes of session, and so keep their order. */
   const enqueue = createSequence();
@@ -137,6 +139,30 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     }
   }
 
+  /** Offers to read the stream and to send the writes for all tabs, as far as the options allow. */
+  function lead(own: Cache<V>, period: AbortSignal): void {
+    // A tab that has fallen back to memory leads itself.
+    const elect: typeof inOneTab = own.storageError
+      ? (_, signal, task) => whileActive(signal, task)
+      : inOneTab;
+    // Both tasks fail only if the session ends.
+    const ignore = (): void => undefined;
+    if (events) {
+      elect(STREAM_LOCK + name, period, (signal) => {
+        follow(own, events, { ...options, signal }).catch(ignore);
+      });
+    }
+    // Release 03dc0ac3 runs both tasks under the queue's lock, and holds it even if it can run
+    // neither. Current tabs therefore have priority, but without `send` only until a write.
+    if (options.send) {
+      elect(name, period, (signal) => void sendWrites(own, signal).catch(ignore), true);
+    } else if (events && !own.state.writes[0]) {
+      const idle = childOf(period);
+      idle.signal.onabort = observe(() => own.state.writes[0] && idle.abort());
+      elect(name, idle.signal, ignore, true);
+    }
+  }
+
   const discard = (writes: Write<V>[]): Promise<unknown> =>
     Promise.all(writes.map(async (write) => (await discards.prepare(write, "logout"))()));
 
@@ -148,6 +174,8 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       );
       void discard(discarded);
       if (database) {
+        sessionError = undefined;
+        notify(cache?.state);
         return database.close();
       }
     }
@@ -167,10 +195,12 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     }
     end();
     opening = childOf();
-    const login = wanted === RESTORE ? undefined : recordLogin(name, wanted);
+    const [login, recording] = wanted === RESTORE ? [] : recordLogin(name, wanted);
+    await recording;
     const claim = await claimSession<V>(name, schema, login);
-    const [state, discarded, database] = claim;
+    const [state, discarded, database, storageError] = claim;
     const { session } = state;
+    sessionError = session === undefined && globalThis.indexedDB ? storageError : undefined;
     const own: Cache<V> = (cache = createCache(name, claim, [maxEntries, ttl, staleFor], {
       isLive,
       post: (state, key) => post([{ ...state, writes: undefined } as StateRow, key, true]),
@@ -180,9 +210,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
           notify(cache && previous, key);
         }
       },
-      // A tab that has fallen back to memory leads itself.
-      onMove: (period) =>
-        own.storageError ? whileActive(period, lead) : inOneTab(name, period, lead),
+      onMove: (period) => lead(own, period),
       onDiscard: discard,
     }));
     const post = openChannel<Message>(name, own.lifetime, ([row, keyOrSession, isCurrent]) => {
@@ -191,18 +219,11 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       } else if (!row && keyOrSession !== session) {
         if (!isCurrent) {
           // The sender cannot open this format, and so has stored nothing.
-          recordLogin(name, keyOrSession);
+          void recordLogin(name, keyOrSession);
         }
         own.end();
       }
     });
-    // The leader reads the stream and sends the writes for all tabs. Both fail only if the session
-    // ends.
-    const lead = (signal: AbortSignal): unknown =>
-      Promise.allSettled([
-        events && follow(own, events, { ...options, signal }),
-        options.send && sendWrites(own, signal),
-      ]);
     if (login) {
       post([undefined, session, true]);
     }
@@ -245,7 +266,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       const next: Status = {
         session: state?.session,
         storage: cache?.storageError ? "memory" : "indexeddb",
-        storageError: cache?.storageError,
+        storageError: cache?.storageError ?? sessionError,
         live: !!state && isLive(state),
         streamError: state?.streamError,
         pendingWrites: state?.writes.length ?? 0,

@@ -106,7 +106,10 @@ export interface Status {
   session: string | undefined;
   /** Where entries are kept. */
   storage: "indexeddb" | "memory";
-  /** Why the store uses only memory, until the database works again. */
+  /**
+   * Why the store uses only memory, until the database works again. Without a session, why none was
+   * restored, or why a logout has not reached the database.
+   */
   storageError: string | undefined;
   /** Whether invalidations are arriving. If not, all entries are stale. */
   live: boolean;
@@ -128,7 +131,10 @@ export interface Store<V> {
    * any other session are deleted.
    */
   init(session: string): Promise<void>;
-  /** Reopens the stored session, and returns its ID. Returns `undefined` if there is none. */
+  /**
+   * Reopens the stored session, and returns its ID. Returns `undefined` if there is none, or if the
+   * store could have missed a later login, as in a worker. The data then remains for `init`.
+   */
   restoreSession(): Promise<string | undefined>;
   /** Ends the session in every tab, and deletes its entries and queued writes. */
   logout(): Promise<void>;

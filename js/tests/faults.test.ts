@@ -5,7 +5,7 @@ import { afterAll, beforeAll, expect, test } from "vitest";
 
 import { launch } from "./support/browsers.js";
 import { snippet } from "./support/guide.js";
-import { Site, seenIn, statusOf } from "./support/site.js";
+import { Site, breakStorage, seenIn, statusOf } from "./support/site.js";
 
 let browser: Browser;
 beforeAll(async () => void (browser = await launch()));
@@ -26,18 +26,6 @@ async function openReadExample(site: Site): Promise<Page> {
   (await site.nextLoad())();
   await seenIn(page).toContain(0);
   return page;
-}
-
-/** Makes IndexedDB fail in one tab, until the returned function is called. */
-async function breakStorage(page: Page): Promise<() => Promise<void>> {
-  const repair = await page.evaluateHandle(() => {
-    const methods = Object.getOwnPropertyDescriptors(IDBFactory.prototype);
-    IDBFactory.prototype.open = IDBFactory.prototype.deleteDatabase = () => {
-      throw new DOMException("Internal error.", "UnknownError");
-    };
-    return () => void Object.defineProperties(IDBFactory.prototype, methods);
-  });
-  return () => repair.evaluate((repair) => repair());
 }
 
 test("busy key advances although every load is overtaken, with one load at a time", async () => {

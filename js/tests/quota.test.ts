@@ -45,6 +45,46 @@ test.each([
   await statusOf(page).toMatchObject({ storage: "indexeddb", pendingWrites: 2 });
 });
 
+test("write is accepted when entries have taken the last of the quota", async () => {
+  // Chromium frees deleted rows reliably only in a private window.
+  const site = await startWithQuota(4e6, IS_FIREFOX ? "on disk" : "in a private window");
+  const page = await site.tab();
+  await page.evaluate(() => {
+    // Loads make room only once in 30 s.
+    const now = Date.now();
+    Date.now = () => now;
+    return store.mutate("a", "kept");
+  });
+  await overfill(page);
+  await page.evaluate(() => store.mutate("b", crypto.getRandomValues(new Uint8Array(65_000))));
+  await statusOf(page).toMatchObject({ storage: "indexeddb", pendingWrites: 2 });
+});
+
+test("crash while the store makes room loses no queued write", async () => {
+  const site = await startWithQuota(8e6);
+  const crashing = await site.tab();
+  await crashing.evaluate(async () => {
+    await store.mutate("a", "kept");
+    // Browsers write `localStorage` seconds later, so a crash loses its latest changes.
+    Storage.prototype.setItem = () => undefined;
+    // The worst moment is just after a deletion of the database.
+    const remove = indexedDB.deleteDatabase.bind(indexedDB);
+    indexedDB.deleteDatabase = (name) => {
+      if (name === "weft:notes") {
+        Object.assign(indexedDB, { open: undefined });
+      }
+      return remove(name);
+    };
+  });
+  await overfill(crashing);
+  await crashing.close();
+  const page = await site.tab();
+  expect(await page.evaluate(() => store.peek("a"))).toMatchObject({ value: "kept" });
+  site.verdict = { status: "saved", value: "kept" };
+  await statusOf(page).toMatchObject({ storage: "indexeddb", pendingWrites: 0 });
+  expect(site.received).toContain("kept");
+});
+
 test("value above the quota is cached in memory or rejected, and the store continues", async () => {
   const site = await startWithQuota(1e6);
   const page = await site.tab();

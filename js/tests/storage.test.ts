@@ -285,7 +285,9 @@ test.each(["bob", undefined])("change to session %s retries its deletion", async
   vi.spyOn(indexedDB, "deleteDatabase").mockImplementation(fail);
   await (next ? store.init(next) : store.logout());
   expect(await dump()).toContain("private");
+  expect(store.status.storageError).toContain("UnknownError");
   await origin.advance(250);
+  expect(store.status.storageError).toBeUndefined();
   expect(await dump()).not.toMatch(/private|ann/);
   expect(store.status.session).toBe(next);
 });
@@ -323,8 +325,8 @@ test("open tab does not make its session restorable after the site's data is cle
   expect(await origin.store().restoreSession()).toBeUndefined();
 });
 
-test.each([[new Date(0)], [[undefined]], [{ ratio: NaN }], [1n], [Uint8Array.of(1)]])(
-  "full database is not rebuilt while JSON would change a queued write: %o",
+test.each([["text"], [new Date(0)], [[undefined]], [{ ratio: NaN }], [1n], [Uint8Array.of(1)]])(
+  "full database is not rebuilt while it holds a queued write: %o",
   async (value) => {
     const origin = new Origin();
     const store = await origin.tab<unknown>(offline);
@@ -333,6 +335,7 @@ test.each([[new Date(0)], [[undefined]], [{ ratio: NaN }], [1n], [Uint8Array.of(
     await origin.finish(store.set("other", 1));
     await origin.close();
     free();
+    localStorage.clear();
     expect((await origin.tab<unknown>(offline)).peek("k")?.value).toStrictEqual(value);
   },
 );
@@ -347,4 +350,17 @@ test.each([
   await store.init(user);
   expect(store.status).toMatchObject({ storage: "indexeddb", pendingWrites });
   expect(localStorage.getItem(format2.BACKUP[0])).toBe("[]");
+});
+
+test("login a week after an upgrade under an old tab can be restored again", async () => {
+  const origin = new Origin();
+  localStorage.setItem(...format2.UPGRADE);
+  const restored: unknown[] = [];
+  for (let week = 0; week < 2; week++) {
+    await origin.tab();
+    await origin.close();
+    await origin.advance(7 * 86_400_000);
+    restored.push(await origin.store().restoreSession());
+  }
+  expect(restored).toEqual([undefined, "ann"]);
 });

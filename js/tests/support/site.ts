@@ -18,18 +18,19 @@ const PACKAGE = fileURLToPath(new URL("../..", import.meta.url));
 declare global {
   /** The variables of a tab. `seen` collects everything that the page would display. */
   var weft: typeof Weft, store: Weft.Store<unknown>, seen: unknown[];
+  var options: Weft.StoreOptions<unknown>;
 }
 
 const STORE_SCRIPT = `
 import * as weft from "weft-browser";
-const store = weft.createStore({
+const options = {
   name: "notes",
   events: "/weft/events",
   send: async ({ value }, { signal }) =>
     (await fetch("/save?" + String(value).slice(0, 20), { method: "PUT", signal })).json(),
   onDiscard: (write, reason) => seen.push(reason + ": " + write.value),
-});
-Object.assign(globalThis, { weft, store });`;
+};
+Object.assign(globalThis, { weft, options, store: weft.createStore(options) });`;
 
 /** Takes `weft-browser` from a commit. */
 function released(commit: string): Plugin {
@@ -126,6 +127,11 @@ export class Site {
     this.streams.forEach((stream) => stream.write(this.#event("invalidate", keys)));
   }
 
+  /** Sends the ping that a backend repeats every 15 s. */
+  ping(): void {
+    this.streams.forEach((stream) => stream.write(this.#event("ping")));
+  }
+
   /** Waits for a load, and returns a function that responds to it. */
   async nextLoad(): Promise<(status?: number) => void> {
     await expect.poll(() => this.loads.length).toBeGreaterThan(0);
@@ -137,6 +143,18 @@ export class Site {
     const data = { format: 1, type, keys, tags: [], token: `t${this.version}` };
     return `id: ${this.version}\ndata: ${JSON.stringify(data)}\n\n`;
   }
+}
+
+/** Makes IndexedDB fail in one tab, until the returned function is called. */
+export async function breakStorage(page: Page): Promise<() => Promise<void>> {
+  const repair = await page.evaluateHandle(() => {
+    const methods = Object.getOwnPropertyDescriptors(IDBFactory.prototype);
+    IDBFactory.prototype.open = IDBFactory.prototype.deleteDatabase = () => {
+      throw new DOMException("Internal error.", "UnknownError");
+    };
+    return () => void Object.defineProperties(IDBFactory.prototype, methods);
+  });
+  return () => repair.evaluate((repair) => repair());
 }
 
 export const statusOf = (page: Page) => expect.poll(() => page.evaluate(() => store.status));

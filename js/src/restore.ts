@@ -1,0 +1,36 @@
+// Decides whether a stored session may be restored, or a later login could have gone unrecorded.
+//
+// A tab of format 1 cannot open an upgraded database. Its logout deletes the database, but its
+// login is only a broadcast, and nothing shows when that tab has closed.
+
+import { readLogin, recordLogin } from "./login.js";
+import type { Login, State } from "./state.js";
+
+export const UNCONFIRMED = "cannot confirm the stored session; call init";
+const UPGRADE = "upgrade:";
+/** How long a tab of format 1 is assumed to stay open after the upgrade. */
+const OLD_TAB_MS = 7 * 86_400_000;
+
+/** Notes that the database was upgraded under a tab of format 1. */
+export const recordUpgrade = (name: string): unknown => recordLogin(UPGRADE + name, undefined);
+
+/** Returns the time before which a login may have been followed by one in a tab of format 1. */
+export async function oldTabUntil(name: string): Promise<number> {
+  const { since } = await readLogin(UPGRADE + name);
+  return since > 0 ? since + OLD_TAB_MS : 0;
+}
+
+/** Returns whether `owner`, the latest known login, may not be the current user. */
+export function isDoubtful<V>(
+  owner: Login,
+  stored: State<V> | undefined,
+  hasWrites: boolean,
+  trustedSince = 0,
+): boolean {
+  if (stored && stored.session !== owner.session) {
+    // A login of format 1 has no time, so it could be later than the record.
+    return !stored.since;
+  }
+  // A logout of format 1 leaves neither a state nor writes.
+  return owner.session !== undefined && (owner.since < trustedSince || !(stored ?? hasWrites));
+}

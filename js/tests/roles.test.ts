@@ -1,0 +1,63 @@
+// Tabs with different options or releases share the stream and the queue, in Chromium and Firefox.
+
+import type { Browser, Page } from "playwright-core";
+import { afterAll, beforeAll, describe, expect, test } from "vitest";
+
+import { launch } from "./support/browsers.js";
+import { Site, statusOf } from "./support/site.js";
+
+const RELEASE = "03dc0ac3";
+
+let browser: Browser;
+beforeAll(async () => void (browser = await launch()));
+afterAll(() => browser.close());
+
+describe.each([true, false])("with Web Locks: %s", (hasLocks) => {
+  async function tabWithout(site: Site, option: string, commit: string): Promise<Page> {
+    const page = await site.open({ commit });
+    if (!hasLocks) {
+      await page.evaluate("delete Navigator.prototype.locks");
+    }
+    await page.evaluate((option) => {
+      store = weft.createStore({ ...options, [option]: undefined });
+      return store.init("ann");
+    }, option);
+    return page;
+  }
+
+  test.each([
+    ["send", "", ""],
+    ["send", RELEASE, ""],
+    ["send", "", RELEASE],
+    ["events", "", ""],
+    ["events", RELEASE, ""],
+  ])("tab without %s (%j) does not block a tab with it (%j)", async (option, theirs, ours) => {
+    const site = await Site.start(browser);
+    site.verdict = { status: "saved", value: "saved" };
+    // The oldest tab leads with Web Locks, and otherwise the newest.
+    await tabWithout(site, option, theirs);
+    const page = await tabWithout(site, "", ours);
+    await tabWithout(site, option, theirs);
+    await page.evaluate(() => store.mutate("k", "mine"));
+    await expect
+      .poll(() => (site.ping(), page.evaluate(() => store.status)))
+      .toMatchObject({ pendingWrites: 0, live: true });
+    expect(site.received).toContain("mine");
+  });
+
+  test.each(["", "send"])("two releases share one stream (omitted option: %j)", async (option) => {
+    const site = await Site.start(browser);
+    const old = await tabWithout(site, option, RELEASE);
+    await statusOf(old).toMatchObject({ live: true });
+    const [first] = site.streams;
+    await tabWithout(site, option, "");
+    await expect.poll(() => [site.streams.size, site.streams.has(first!)]).toEqual([1, false]);
+    await statusOf(old).toMatchObject({ live: true });
+    if (!option) {
+      site.verdict = { status: "saved", value: "saved" };
+      await old.evaluate(() => store.mutate("k", "once"));
+      await statusOf(old).toMatchObject({ pendingWrites: 0 });
+      expect(site.received).toEqual(["once"]);
+    }
+  });
+});

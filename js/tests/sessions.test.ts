@@ -1,0 +1,121 @@
+// Logins that a worker or a tab of an old release makes or misses, in Chromium and Firefox.
+
+import type { Browser, Page } from "playwright-core";
+import { afterAll, beforeAll, expect, test } from "vitest";
+
+import { LOGIN } from "./fixtures/database-2.js";
+import { launch } from "./support/browsers.js";
+import { Site, breakStorage, statusOf } from "./support/site.js";
+
+let browser: Browser;
+beforeAll(async () => void (browser = await launch()));
+afterAll(() => browser.close());
+
+/** Yields the restored session and its values. */
+const RESTORE = `store.restoreSession().then(async (session) =>
+  [session, (await store.get("k"))?.value, store.peek("w")?.value].filter(Boolean))`;
+const ANN = ["ann", "private", "hers"];
+
+async function close(page: Page): Promise<void> {
+  await page.evaluate(() => store.close());
+  await expect.poll(() => page.evaluate(() => navigator.locks.query())).toMatchObject({ held: [] });
+}
+
+/** Opens a tab in which `ann` has an entry and a queued write. */
+async function tabWithData(site: Site, commit = ""): Promise<Page> {
+  const page = await site.tab(commit);
+  await page.evaluate(() => Promise.all([store.set("k", "private"), store.mutate("w", "hers")]));
+  return page;
+}
+
+/** Evaluates `expression` in a worker with a store, and then ends the worker. */
+async function inWorker(site: Site, expression: string): Promise<unknown> {
+  const page = await site.open();
+  return page.evaluate(async (script) => {
+    const url = URL.createObjectURL(new Blob([script], { type: "text/javascript" }));
+    const worker = new Worker(url, { type: "module" });
+    const { data } = await new Promise<MessageEvent<unknown>>((done) => (worker.onmessage = done));
+    worker.terminate();
+    return data;
+  }, `import "${site.url}/script.js"; postMessage(await (${expression}));`);
+}
+
+const CHANGES = ["store.init('bob')", "store.logout()"];
+
+test.each(CHANGES)("worker does not restore ann after a failed %s in a tab", async (change) => {
+  const site = await Site.start(browser);
+  const page = await tabWithData(site);
+  await breakStorage(page);
+  await page.evaluate(change);
+  await page.close();
+  expect(await inWorker(site, RESTORE)).toEqual([]);
+});
+
+test("worker that cannot restore a session says so, and opens it whole with init", async () => {
+  const site = await Site.start(browser);
+  await tabWithData(site);
+  const reason = await inWorker(site, `${RESTORE}.then(() => store.status.storageError)`);
+  expect(reason).toMatch("call init");
+  expect(await inWorker(site, `store.init("ann").then(() => ${RESTORE})`)).toEqual(ANN);
+});
+
+test.each(CHANGES)("tab does not restore ann after a failed %s in a worker", async (change) => {
+  const site = await Site.start(browser);
+  const page = await tabWithData(site);
+  await close(page);
+  await inWorker(site, `indexedDB.open = indexedDB.deleteDatabase = undefined, ${change}`);
+  expect(await page.evaluate(RESTORE)).toEqual(change.includes("bob") ? ["bob"] : []);
+  await page.evaluate(() => store.logout());
+  await expect.poll(() => page.evaluate(() => caches.keys())).toEqual([]);
+});
+
+test("login record of format 1 is read from Cache Storage", async () => {
+  const page = await (await Site.start(browser)).open();
+  await page.evaluate(async (record) => {
+    Date.now = () => 1;
+    await store.init("ann");
+    await store.close();
+    await (await caches.open("weft:notes")).put("https://weft.invalid/", new Response(record));
+  }, LOGIN);
+  expect(await page.evaluate(RESTORE)).toEqual(["bob"]);
+});
+
+test.each(CHANGES)("ann is not restored after %s in a lone tab of fc357ba", async (change) => {
+  const site = await Site.start(browser);
+  const [old, page] = [await tabWithData(site, "fc357ba"), await site.tab()];
+  await close(page);
+  await old.evaluate(change);
+  await old.close();
+  expect(await (await site.open()).evaluate(RESTORE)).toEqual([]);
+});
+
+test("session that a tab of fc357ba may have ended opens whole with init", async () => {
+  const site = await Site.start(browser);
+  const [, page] = [await tabWithData(site, "fc357ba"), await site.tab()];
+  await close(page);
+  expect(await page.evaluate(RESTORE)).toEqual([]);
+  await page.evaluate(() => store.init("ann"));
+  await statusOf(page).toMatchObject({ live: true, storageError: undefined });
+  expect(await (await site.open()).evaluate(RESTORE)).toEqual(ANN);
+});
+
+test("ann is not restored after a rollback to fc357ba, and bob keeps his writes", async () => {
+  const site = await Site.start(browser);
+  const page = await tabWithData(site);
+  await close(page);
+  const old = await site.open({ commit: "fc357ba" });
+  await old.evaluate(() => Promise.all([store.logout(), store.init("bob"), store.mutate("w", 1)]));
+  await close(old);
+  expect(await page.evaluate(RESTORE)).toEqual([]);
+  await page.evaluate(() => store.init("bob"));
+  expect(await page.evaluate(RESTORE)).toEqual(["bob", 1]);
+});
+
+test.each(["fc357ba", "03dc0ac3"])("session of a closed tab of %s is restored", async (commit) => {
+  const site = await Site.start(browser);
+  await close(await tabWithData(site, commit));
+  const page = await site.open();
+  expect(await page.evaluate(RESTORE)).toEqual(ANN);
+  await close(page);
+  expect(await page.evaluate(RESTORE)).toEqual(ANN);
+});
