@@ -127,7 +127,7 @@ impl Lock {
     /// # Errors
     ///
     /// Fails like [`acquire`](Self::acquire), and with [`Error::Unavailable`] while a recovered
-    /// group grants no locks.
+    /// or replaced group grants no locks.
     pub async fn try_acquire(mut self) -> Result<Option<LockGuard>, Error> {
         self.spec.waits = false;
         self.request().await

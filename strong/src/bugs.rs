@@ -41,6 +41,10 @@ pub enum Bug {
     IgnoresForks,
     /// A voter that loads its state counts the times to live of values afresh.
     RestartRenewsValues,
+    /// A voter counts an outage on its own wall clock, without comparing it with the others.
+    TrustsOwnClock,
+    /// A leader grants locks although those of another group may still be held.
+    IgnoresEarlierHolders,
 }
 
 impl Bug {
@@ -65,6 +69,8 @@ impl Bug {
         Self::IgnoresWitnesses,
         Self::IgnoresForks,
         Self::RestartRenewsValues,
+        Self::TrustsOwnClock,
+        Self::IgnoresEarlierHolders,
     ];
 
     /// Returns whether this is the injected bug.

@@ -8,15 +8,25 @@ use std::time::Duration;
 use crate::bugs::Bug;
 use crate::event::{Now, Output};
 use crate::group::Membership;
-use crate::message::{Announcement, Link, Message, ToClient, ToVoter};
+use crate::holders::Holders;
+use crate::message::{Announcement, Link, Message, Report, ToClient, ToVoter};
 
 /// The most voters whose versions are remembered. Only former members add to the real ones.
 const VERSIONS_MAX: usize = 64;
+
+/// The part of a peer's last [`Report`] that concerns time.
+pub(crate) struct Reading {
+    /// The Unix time, by that peer, at which this one's monotonic clock was zero.
+    pub(crate) origin: Duration,
+    pub(crate) undated: Option<u64>,
+}
 
 pub(crate) struct Context {
     pub(crate) now: Duration,
     pub(crate) wall_us: u64,
     pub(crate) is_discovering: bool,
+    /// Whether the host has ever looked for peers, which that of a standalone mesh does not.
+    pub(crate) is_networked: bool,
     /// Whether this peer has seeds, but has met no other peer.
     pub(crate) awaits_seeds: bool,
     /// Why this peer cannot find any other, with the remedy.
@@ -25,6 +35,10 @@ pub(crate) struct Context {
     pub(crate) bug: Option<Bug>,
     /// The last announcement of each connected peer that has a voter, including this peer.
     pub(crate) voters: BTreeMap<Link, Announcement>,
+    /// On a voter, the last reading from each connected peer.
+    pub(crate) readings: BTreeMap<Link, Reading>,
+    /// On a voter, the holders that any peer has reported.
+    pub(crate) holders: Holders,
     /// The links whose messages arrive only through a third peer.
     pub(crate) relayed: Vec<Link>,
     /// The last version that each voter has announced, which outlives its link.
@@ -39,11 +53,14 @@ impl Context {
             now: now.at,
             wall_us: now.wall_us,
             is_discovering: true,
+            is_networked: false,
             awaits_seeds: false,
             isolation: None,
             rng: fastrand::Rng::with_seed(seed),
             bug,
             voters: BTreeMap::new(),
+            readings: BTreeMap::new(),
+            holders: Holders::default(),
             relayed: Vec::new(),
             versions: BTreeMap::new(),
             messages: Vec::new(),
@@ -66,6 +83,14 @@ impl Context {
         }
         self.versions.insert(announcement.member.id, announcement.version);
         self.voters.insert(from, announcement);
+    }
+
+    pub(crate) fn note_report(&mut self, from: Link, report: Report) {
+        let origin = Duration::from_micros(report.wall_us).saturating_sub(self.now);
+        self.readings.insert(from, Reading { origin, undated: report.undated });
+        for (group, remaining) in report.holders {
+            self.holders.extend(group, remaining, self.now);
+        }
     }
 
     pub(crate) fn all_have_version(&self, members: &Membership, version: u32) -> bool {

@@ -15,6 +15,7 @@ mod disk;
 mod error;
 mod event;
 mod group;
+mod holders;
 #[doc(hidden)]
 pub mod hostile;
 #[doc(hidden)]
@@ -23,6 +24,7 @@ pub mod limits;
 mod lineage;
 mod message;
 mod node;
+mod reporter;
 mod request;
 mod rivals;
 mod row;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::LogEntry;
 use crate::group::{Group, Member, Membership};
+use crate::holders::Remaining;
 use crate::lineage::Terms;
 use crate::request::{Command, Position, Query, VoterChange};
 use crate::row::Row;
@@ -20,11 +21,32 @@ use crate::txn::Key;
 
 /// The newest kind of log entry that this release applies. A leader must not propose a newer kind
 /// until every member has announced its version.
-pub(crate) const VERSION: u32 = 2;
-/// Begins the problem of a leader that refuses all requests. Announcements cannot gain a field.
-pub(crate) const HALTED: &str = "the group serves nothing";
-/// Begins the problem of a voter that has applied other entries than its leader.
-pub(crate) const FORKED: &str = "it has another history than the leader";
+pub(crate) const VERSION: u32 = 3;
+
+/// A problem of a voter on which other peers act.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Condition {
+    /// The leader refuses all requests.
+    Halted,
+    /// The voter has applied other entries than its leader.
+    Forked,
+}
+
+impl Condition {
+    /// Returns the beginning of the announced problem. It is part of the wire format (W-73), because
+    /// announcements cannot gain a field.
+    const fn marker(self) -> &'static str {
+        match self {
+            Self::Halted => "the group serves nothing",
+            Self::Forked => "it has another history than the leader",
+        }
+    }
+
+    /// Returns the problem to announce, which continues with `details`.
+    pub(crate) fn problem(self, details: &str) -> String {
+        [self.marker(), details].concat()
+    }
+}
 
 /// A channel to a peer, from its opening until its next loss of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +66,19 @@ pub(crate) enum Message {
     ToClient(ToClient),
     /// A message for a voter of the group with this ID, which is zero before there is a group.
     ToVoter(u64, ToVoter),
+    /// Sent by every peer to every voter, of any group.
+    Report(Report),
+    /// Sent by a voter to every peer, once its state has had a lock request. Since version 3.
+    HasHadLocks,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// The sender's wall clock, in microseconds since the Unix epoch.
+    pub(crate) wall_us: u64,
+    /// From a voter: the last entry whose age may omit an outage.
+    pub(crate) undated: Option<u64>,
+    pub(crate) holders: Remaining,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,9 +98,8 @@ pub(crate) struct Announcement {
 }
 
 impl Announcement {
-    /// Returns whether the problem is [`HALTED`] or [`FORKED`], as given.
-    pub(crate) fn reports(&self, kind: &str) -> bool {
-        self.problem.as_ref().is_some_and(|problem| problem.starts_with(kind))
+    pub(crate) fn reports(&self, condition: Condition) -> bool {
+        self.problem.as_ref().is_some_and(|problem| problem.starts_with(condition.marker()))
     }
 
     pub(crate) fn is_in(&self, group: u64) -> bool {
@@ -168,6 +202,17 @@ pub(crate) enum Attempt {
     Backup,
 }
 
+impl Attempt {
+    pub(crate) const fn uses_values(&self) -> bool {
+        matches!(
+            self,
+            Self::Command { command: Command::Txn(_), .. }
+                | Self::Query(Query::Txn(_))
+                | Self::Backup
+        )
+    }
+}
+
 /// Identifies a request for a read lease. The leader returns it unchanged.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseTicket {
@@ -200,4 +245,28 @@ pub(crate) struct RaftMessage {
     pub(crate) reject: bool,
     pub(crate) reject_hint: u64,
     pub(crate) context: Bytes,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn markers_of_conditions_are_those_of_released_peers() {
+        let specification = include_str!("../../proto/WIRE.md");
+        for (condition, released) in [
+            (Condition::Halted, "the group serves nothing"),
+            (Condition::Forked, "it has another history than the leader"),
+        ] {
+            assert_eq!(condition.problem(""), released);
+            assert!(specification.contains(&format!("`{released}`")), "{released}");
+        }
+    }
+
+    #[test]
+    fn report_keeps_its_encoding() {
+        let holders = vec![(7, Duration::from_secs(9))];
+        let report = Message::Report(Report { wall_us: 5, undated: Some(6), holders });
+        assert_eq!(crate::encode(&report), [4, 5, 1, 6, 1, 7, 9, 0]);
+    }
 }

@@ -9,6 +9,7 @@ use crate::client::Client;
 use crate::context::Context;
 use crate::event::{CallId, Config, Now, Output};
 use crate::message::{Announcement, Link, Message, ToClient};
+use crate::reporter::Reporter;
 use crate::request::{LockSpec, Request};
 use crate::status::{Fault, Metrics};
 use crate::voter::Voter;
@@ -25,6 +26,7 @@ pub struct Node<P> {
     cx: Context,
     client: Client,
     voter: Option<Voter>,
+    reporter: Reporter,
     links: BTreeMap<P, Link>,
     peers: BTreeMap<Link, P>,
     last_link: Link,
@@ -41,6 +43,7 @@ impl<P: Copy + Ord> Node<P> {
         Self {
             client: Client::new(now.at),
             voter: config.voter.map(|config| Voter::new(config, &mut cx)),
+            reporter: Reporter::default(),
             cx,
             links: BTreeMap::new(),
             peers: BTreeMap::new(),
@@ -56,6 +59,9 @@ impl<P: Copy + Ord> Node<P> {
     pub fn begin(&mut self, now: Now, is_discovering: bool) {
         (self.cx.now, self.cx.wall_us) = (now.at, now.wall_us);
         self.cx.is_discovering = is_discovering;
+        self.cx.is_networked |= is_discovering;
+        // Before the inputs, which may end the link to a leader.
+        self.reporter.observe(&self.cx);
     }
 
     /// Reports why this peer cannot find any other, as `cause; remedy`. Problems and errors then
@@ -82,6 +88,9 @@ impl<P: Copy + Ord> Node<P> {
         self.links.insert(peer, self.last_link);
         self.peers.insert(self.last_link, peer);
         self.announce_to(self.last_link);
+        if self.reporter.with_locks.contains(&Link::LOCAL) {
+            self.cx.send(self.last_link, Message::HasHadLocks);
+        }
     }
 
     /// Reports that the channel to a peer has closed.
@@ -89,6 +98,8 @@ impl<P: Copy + Ord> Node<P> {
         let Some(link) = self.links.remove(&peer) else { return };
         self.peers.remove(&link);
         self.cx.voters.remove(&link);
+        self.cx.readings.remove(&link);
+        self.reporter.with_locks.remove(&link);
         self.client.handle_disconnected(link, &mut self.cx);
         self.voter.iter_mut().for_each(|voter| voter.handle_disconnected(link));
     }
@@ -176,10 +187,16 @@ impl<P: Copy + Ord> Node<P> {
     /// Ends a pass: runs the timers, and produces the outputs.
     pub fn finish(&mut self) {
         loop {
+            self.reporter.send(self.voter.as_ref().and_then(Voter::undated), &mut self.cx);
             self.client.advance(&mut self.cx);
             let has_local = self.route_messages();
             if let Some(voter) = &mut self.voter {
                 voter.advance(&mut self.cx);
+                if voter.usage().lock_requests > 0 && self.reporter.with_locks.insert(Link::LOCAL) {
+                    // Ahead of the grant, so that its receiver cannot miss this.
+                    let news = self.peers.keys().map(|&link| (link, Message::HasHadLocks));
+                    self.cx.messages.splice(..0, news);
+                }
                 if let Some(news) = voter.announcement_unlike(self.announced.as_ref()) {
                     self.announced = Some(news);
                     let links: Vec<_> = self.peers.keys().copied().chain([Link::LOCAL]).collect();
@@ -236,6 +253,8 @@ impl<P: Copy + Ord> Node<P> {
                 self.cx.note_announcement(from, *announcement);
                 self.client.handle_announcement(from, &mut self.cx);
             }
+            Message::Report(report) => self.cx.note_report(from, report),
+            Message::HasHadLocks => _ = self.reporter.with_locks.insert(from),
             Message::Probe => self.announce_to(from),
             Message::ToClient(message) => self.client.handle_message(from, message, &mut self.cx),
             Message::ToVoter(group, message) => {

@@ -66,7 +66,11 @@ impl Row {
         key: Key,
         tag: (u32, u64),
     ) -> Option<T> {
-        let Self::Value(_, saved) = rows.remove(&RowKey::Value(key))? else { return None };
+        rows.remove(&RowKey::Value(key))?.read_local(tag)
+    }
+
+    pub(crate) fn read_local<T: DeserializeOwned>(&self, tag: (u32, u64)) -> Option<T> {
+        let Self::Value(_, saved) = self else { return None };
         let (found, data): ((u32, u64), T) = postcard::from_bytes(&saved.value.bytes).ok()?;
         (found == tag).then_some(data)
     }

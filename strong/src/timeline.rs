@@ -2,22 +2,25 @@
 //!
 //! A value records the entry that set its time to live. Each voter notes when entries were applied,
 //! saves those ages, and learns from the other voters what it missed while it was down. Every age
-//! is a lower bound that was measured on monotonic clocks, so no value expires early.
+//! is a lower bound, so no value expires early.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::row::{Row, RowKey, StoredValue};
 use crate::txn::Key;
 
 /// Marks are merged while that shortens no age by more than this fraction. A year of writes leaves
-/// about 2,000 marks, and no input leaves more than 9,000.
+/// about 2,500 marks, and no input leaves more than 9,000.
 const PRECISION_ONE_IN: i64 = 100;
 /// The version of the saved form. A voter ignores any other, which only delays expiry.
 const VERSION: u32 = 1;
+/// The version of the [`Dates`] that follow the ages, where earlier releases ignore them.
+const DATES_VERSION: u32 = 1;
 /// The key of the row that carries the saved form to and from the disk. No value can have it.
 pub(crate) const KEY: Key = Key(Bytes::new());
 
@@ -38,8 +41,15 @@ impl Timeline {
         timeline
     }
 
-    pub(crate) fn to_saved(&self, group: u64, now: Duration) -> Row {
-        Row::local(KEY, (VERSION, group), &self.ages(now))
+    pub(crate) fn to_saved(&self, dates: &Dates, group: u64, now: Duration) -> Row {
+        Row::local(KEY, (VERSION, group), &(self.ages(now), DATES_VERSION, dates))
+    }
+
+    /// Notes that the log is committed up to `index`.
+    pub(crate) fn mark(&mut self, index: u64, now: Duration) {
+        if self.marks.last().is_none_or(|&(last, _)| last < index) {
+            self.merge(vec![(index, 0)], now);
+        }
     }
 
     pub(crate) fn ages(&self, now: Duration) -> Ages {
@@ -81,6 +91,43 @@ impl Timeline {
     }
 }
 
+/// A timeline on the wall clock, from which an outage of all voters can be counted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Dates {
+    /// Indexes, each with a Unix time in milliseconds by which the entry was in the log.
+    pub(crate) marks: Vec<(u64, u64)>,
+    /// The last entry whose age may omit an outage, because it comes from an earlier release or a
+    /// recovery. `None` until the voter has caught up with a leader.
+    pub(crate) undated: Option<u64>,
+}
+
+impl Dates {
+    pub(crate) fn read_saved(rows: &BTreeMap<RowKey, Row>, group: u64) -> Self {
+        let row = rows.get(&RowKey::Value(KEY));
+        let saved = row.and_then(|row| row.read_local::<(Ages, u32, Self)>((VERSION, group)));
+        let Some((_, DATES_VERSION, mut dates)) = saved else { return Self::default() };
+        // An earlier release has used the directory since, or the other voters ran one.
+        let last = dates.marks.iter().map(|&(index, _)| index).max();
+        let is_later = |row: &Row| matches!(row, Row::Value(_, it) if it.ttl.map(|it| it.1) > last);
+        dates.undated = dates.undated.filter(|_| !rows.values().any(is_later));
+        dates
+    }
+
+    /// Returns these dates with those of `ages`, if the Unix time is known.
+    pub(crate) fn with(&self, mut ages: Ages, unix_time: Option<Duration>) -> Self {
+        let Some(now) = unix_time else { return self.clone() };
+        let (mut merged, now_ms) = (Timeline::default(), unix_ms(now));
+        ages.extend(self.marks.iter().map(|&(index, at)| (index, now_ms.saturating_sub(at))));
+        merged.merge(ages, now);
+        let date = |(index, at)| (index, u64::try_from(at).unwrap_or(0));
+        Self { marks: merged.marks.into_iter().map(date).collect(), undated: self.undated }
+    }
+}
+
+pub(crate) fn unix_ms(unix_time: Duration) -> u64 {
+    millis(unix_time).unsigned_abs()
+}
+
 fn millis(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
@@ -101,7 +148,7 @@ mod tests {
         for index in 1..=ENTRIES {
             timeline.merge(vec![(index, 0)], at(index));
             if index % 50 == 0 {
-                let row = timeline.to_saved(7, at(index));
+                let row = timeline.to_saved(&Dates::default(), 7, at(index));
                 timeline = Timeline::take_saved(&mut [(row.key(), row)].into(), 7, at(index));
             }
         }
@@ -111,6 +158,23 @@ mod tests {
             let age = u64::MAX - timeline.remaining_ms((u64::MAX, index), at(ENTRIES));
             assert!(age <= true_age && age + true_age / 100 + 2 >= true_age, "{age} of {true_age}");
         }
+    }
+
+    #[test]
+    fn dates_version_1_follow_the_ages() {
+        let bytes = Bytes::from_static(&[1, 7, 1, 5, 101, 1, 1, 5, 120, 1, 3]);
+        let value = Value { bytes, revision: 0 };
+        let row = Row::Value(KEY, StoredValue { value: value.clone(), ttl: None });
+        let mut rows = BTreeMap::from([(row.key(), row.clone())]);
+        let dates = Dates::read_saved(&rows, 7);
+        assert_eq!(dates, Dates { marks: vec![(5, 120)], undated: Some(3) });
+
+        let later =
+            Row::Value(Key::new("n", b"k").unwrap(), StoredValue { value, ttl: Some((9, 6)) });
+        rows.insert(later.key(), later);
+        assert_eq!(Dates::read_saved(&rows, 7).undated, None);
+        let timeline = Timeline::take_saved(&mut rows, 7, Duration::ZERO);
+        assert_eq!(timeline.to_saved(&dates, 7, Duration::from_millis(1)), row);
     }
 
     #[test]

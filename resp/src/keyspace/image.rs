@@ -9,7 +9,8 @@
 //!
 //! Each name and value follows its length as a `u32`. Integers are big-endian.
 //!
-//! The deadline only informs commands such as `PTTL`. A key exists until the group deletes it.
+//! A key exists until the group deletes it. The deadline informs commands such as `PTTL`, and voters
+//! that have loaded their state (`strong/src/state/deadline.rs`).
 
 use weft::strong::raw::Expiry;
 

@@ -54,6 +54,10 @@ fn detector(bug: Bug) -> (fn(), &'static str) {
             (recovery::voters_with_different_entries_of_one_term_do_not_serve, "two histories")
         }
         Bug::RestartRenewsValues => (recovery::rolling_restart_does_not_renew_a_value, "overdue"),
+        Bug::TrustsOwnClock => (recovery::outage_counts_although_one_clock_is_wrong, "early"),
+        Bug::IgnoresEarlierHolders => {
+            (recovery::voters_that_start_empty_wait_for_the_earlier_holder, "two guards")
+        }
         Bug::BootstrapsAlone => {
             (membership::empty_voters_do_not_outvote_the_survivor, "second group")
         }

@@ -139,3 +139,34 @@ pub(crate) fn voters_with_different_entries_of_one_term_do_not_serve() {
         assert!(cluster.get(0).is_err(), "one of two histories is served");
     }
 }
+
+#[test]
+pub(crate) fn voters_that_start_empty_wait_for_the_earlier_holder() {
+    for downtime in [0, 3, 20].map(secs) {
+        let mut cluster = Cluster::new(3, 1);
+        let old = cluster.acquire(3, secs(60));
+        (0..3).for_each(|host| cluster.crash(host));
+        (0..3).for_each(|host| cluster.sim.disk_mut(host).wipe());
+        cluster.run(downtime);
+        (0..3).for_each(|host| cluster.start(host));
+        let new = cluster.acquire(0, secs(60));
+        assert!(!old.is_held(), "two guards are held");
+        assert!(new.token() > old.token());
+    }
+}
+
+#[test]
+pub(crate) fn outage_counts_although_one_clock_is_wrong() {
+    let mut cluster = Cluster::new(3, 1);
+    let (values, written_at) = (cluster.values(3), cluster.sim.now());
+    let put = values.txn().and_then([Op::put_with_ttl(KEY, &1, secs(60))]);
+    cluster.sim.block_on(put.commit()).unwrap();
+    (0..3).for_each(|host| cluster.crash(host));
+    cluster.run(secs(30));
+    (0..3).for_each(|host| cluster.start(host));
+    cluster.sim.set_calendar_wrong(cluster.peer(0), secs(3_600), false);
+    cluster.sim.run_to(written_at + secs(59));
+    assert_eq!(cluster.get(3), Ok(Some(1)), "the value has expired early");
+    cluster.run(secs(2));
+    assert_eq!(cluster.get(3), Ok(None), "the value is overdue");
+}

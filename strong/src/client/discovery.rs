@@ -8,7 +8,7 @@ use crate::error::{Error, Outage};
 use crate::event::Output;
 use crate::group::{Group, Membership};
 use crate::limits::CALL_TIMEOUT;
-use crate::message::{Announcement, HALTED, Link, Message, Seen, ToVoter};
+use crate::message::{Announcement, Condition, Link, Message, Seen, ToVoter};
 use crate::request::{Holder, LockState, Reply};
 use crate::status::{Fault, Role};
 
@@ -238,7 +238,7 @@ impl Discovery {
             return Vec::from_iter(self.refusal.clone().map(Fault::Refusal));
         }
         let leader = self.leader(cx.now).and_then(|leader| cx.voters.get(&leader.link));
-        if leader.is_none_or(|leader| leader.reports(HALTED)) {
+        if leader.is_none_or(|leader| leader.reports(Condition::Halted)) {
             return vec![Fault::Outage(self.outage(cx))];
         }
         let voters = self.membership().voters.iter();

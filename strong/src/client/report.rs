@@ -6,7 +6,7 @@ use super::discovery::Discovery;
 use crate::context::Context;
 use crate::error::Error;
 use crate::group::Membership;
-use crate::message::{Announcement, HALTED};
+use crate::message::{Announcement, Condition};
 use crate::status::{Role, Status, VoterStatus};
 
 /// Reports on the answers since `asked_at`. Every voter must have applied the index `committed`.
@@ -51,8 +51,9 @@ pub(super) fn status(
         || !membership.outgoing.is_empty()
         || answers.iter().filter(is_member).any(is_behind);
     let is_troubled = answers.iter().filter(is_member).any(|it| it.problem.is_some());
-    let is_available =
-        has_majority && leader.is_some_and(|it| !it.reports(HALTED)) && discovery.refusal.is_none();
+    let is_available = has_majority
+        && leader.is_some_and(|it| !it.reports(Condition::Halted))
+        && discovery.refusal.is_none();
     let is_settled = is_available && faults.is_empty() && !is_changing && !is_troubled;
     let hazards = hazards(&answers, &foreign, membership);
     let is_healthy = is_settled && hazards.is_empty();

@@ -4,6 +4,7 @@
 //! and affect the state solely through the expiries that a leader proposes.
 
 mod change;
+mod deadline;
 mod item;
 mod locks;
 mod sessions;
@@ -16,6 +17,7 @@ mod values;
 use std::time::Duration;
 
 pub(crate) use self::change::{Change, MembershipChange, Outcome};
+pub(crate) use self::deadline::Evidence;
 use self::item::Item;
 use self::locks::Locks;
 use self::sessions::{Admission, Sessions};
@@ -30,7 +32,6 @@ use crate::limits::{LOCK_RESERVE_BYTES, LOCK_TTL_MAX};
 use crate::request::{Command, LockState, Position, Query, Reply};
 use crate::row::{Meta, Row, RowKey};
 use crate::status::Usage;
-use crate::timeline::Timeline;
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
@@ -38,6 +39,8 @@ pub(crate) struct State {
     values: Values,
     sessions: Sessions,
     locks: Locks,
+    /// Whether the group has no ancestors. This only words the reason for blocked grants.
+    pub(crate) is_original: bool,
 }
 
 impl State {
@@ -92,25 +95,26 @@ impl State {
         self.snapshot().collect()
     }
 
-    /// Shortens the timers of `count` values after the key `after` to what `timeline` leaves of
-    /// them. Returns the last key, unless there were no values.
+    /// Shortens the timers of `count` values after the key `after` to what `evidence` leaves of
+    /// them. Returns the last key, unless there were fewer values.
     pub(crate) fn age_values(
         &mut self,
-        (after, count): (&[u8], usize),
-        timeline: &Timeline,
-        now: Duration,
+        after: &[u8],
+        count: usize,
+        evidence: &Evidence<'_>,
     ) -> Option<Vec<u8>> {
-        let mut last = None;
-        for item in self.values.after(after).take(count) {
-            last = Some(item);
-            let Some(ttl) = item.ttl() else { continue };
-            let at = now.saturating_add(Duration::from_millis(timeline.remaining_ms(ttl, now)));
-            if at < Duration::from_nanos(item.deadline_ns()) {
+        for (number, item) in (1..).zip(self.values.after(after)) {
+            if let Some(at) = evidence.deadline(item)
+                && at < Duration::from_nanos(item.deadline_ns())
+            {
                 self.tracker.timers.stop_value(item);
                 self.tracker.timers.start_value(item, at);
             }
+            if number == count {
+                return Some(item.key_bytes().to_vec());
+            }
         }
-        last.map(|item| item.key_bytes().to_vec())
+        None
     }
 
     /// Returns when the next value expires.
@@ -118,15 +122,28 @@ impl State {
         self.tracker.timers.next_of_values()
     }
 
+    /// Returns when locks are granted again, while none is.
+    pub(crate) fn blocked_until(&self) -> Option<Duration> {
+        self.meta().blocks_grants.then(|| self.tracker.timers.get(&RowKey::Meta))?
+    }
+
     /// Explains why no lock is granted, while that is so.
     pub(crate) fn grant_block(&self, now: Duration) -> Option<String> {
-        let until = self.meta().blocks_grants.then(|| self.tracker.timers.get(&RowKey::Meta))??;
+        Some(self.explain_block(self.blocked_until()?.saturating_sub(now)))
+    }
+
+    pub(crate) fn explain_block(&self, remaining: Duration) -> String {
         // Rounded, because each change of the text is announced.
-        let seconds = until.saturating_sub(now).as_secs().max(1).next_multiple_of(10);
-        Some(format!(
-            "the group was recovered, and grants no locks for another {seconds} s; wait until \
-             every earlier holder has given up"
-        ))
+        let seconds = remaining.as_secs().max(1).next_multiple_of(10);
+        let cause = if self.is_original {
+            "lacks the locks of another group or of lost writes"
+        } else {
+            "was recovered"
+        };
+        format!(
+            "the group {cause}, and grants no locks for another {seconds} s; wait until every \
+             earlier holder has given up"
+        )
     }
 
     pub(crate) const fn meta(&self) -> &Meta {
@@ -211,6 +228,10 @@ impl State {
                 if is_current || Bug::UnconditionalExpiry.is(bug) {
                     self.expire(&key);
                 }
+            }
+            Some(Change::BlockGrants(time)) => {
+                tracker.meta.blocks_grants = true;
+                tracker.start_timer(RowKey::Meta, time.min(LOCK_TTL_MAX));
             }
             Some(Change::SetLeases(has_leases)) => tracker.meta.has_leases = has_leases,
             Some(Change::Membership(change)) => change.apply(&mut tracker.meta.membership),
@@ -305,7 +326,7 @@ impl State {
             }
             (result, _) => Outcome::Done(result),
         };
-        let Self { tracker, values, sessions, locks } = self;
+        let Self { tracker, values, sessions, locks, .. } = self;
         match sessions.admit(position, cancels, tracker) {
             Admission::Repeat(_) if Bug::NoDeduplication.is(bug) => {}
             Admission::Repeat(result) | Admission::Refuse(result) => return reply(result),

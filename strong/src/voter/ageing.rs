@@ -1,17 +1,23 @@
 //! Keeps a voter's [`Timeline`] current and saved, and applies it to the timers of its values.
+//!
+//! No monotonic clock spans an outage of all voters. The timeline and the entries that set a time to
+//! live are therefore also stored with [`Dates`], which count once the wall clocks agree.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::time::Duration;
 
+use super::wall_clock::WallClock;
 use crate::bugs::Bug;
 use crate::context::Context;
+use crate::disk::LogEntry;
 use crate::message::{Link, ToVoter};
-use crate::row::Row;
-use crate::state::State;
-use crate::timeline::{Ages, Timeline};
+use crate::row::{Row, RowKey};
+use crate::state::{Change, Evidence, State};
+use crate::timeline::{Ages, Dates, Timeline, unix_ms};
 
-/// The interval between marks, and the shortest one between saves.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest interval between the saves of an idle voter.
+const SAVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// An idle voter whose values last for hours saves this rarely.
 const SAVE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The unsaved time stays below this fraction of the uptime, and of the time to the next expiry.
@@ -21,25 +27,52 @@ const VALUES_PER_TICK: usize = 16_384;
 
 pub(super) struct Ageing {
     pub(super) timeline: Timeline,
+    pub(super) clock: WallClock,
+    /// Its marks are those from the disk that the timeline does not reflect yet.
+    dates: Dates,
+    /// The last index of the log that was loaded.
+    loaded: u64,
     group: u64,
     started_at: Duration,
-    mark_at: Duration,
-    saved_at: Duration,
-    /// The connected voters that were asked for their ages.
-    asked: BTreeSet<Link>,
+    /// When the timeline was saved, unless it must be saved now.
+    saved_at: Option<Duration>,
+    /// The connected voters that were asked for their ages, each with the applied term.
+    asked: BTreeSet<(Link, u64)>,
     /// The key up to which the timers reflect the timeline, unless all do.
     corrected: Option<Vec<u8>>,
+    /// When the timers first reflected the whole log, and the outage if the clocks agreed.
+    pub(super) settled_at: Option<Duration>,
 }
 
 impl Ageing {
-    pub(super) fn new(timeline: Timeline, group: u64, now: Duration) -> Self {
-        let (asked, corrected) = (BTreeSet::new(), Some(Vec::new()));
-        Self { timeline, group, started_at: now, mark_at: now, saved_at: now, asked, corrected }
+    /// Removes the saved timeline from the rows of a directory, whose log has `entries`.
+    pub(super) fn take_saved(
+        rows: &mut BTreeMap<RowKey, Row>,
+        entries: &[LogEntry],
+        group: u64,
+        now: Duration,
+    ) -> Self {
+        Self {
+            dates: Dates::read_saved(rows, group),
+            timeline: Timeline::take_saved(rows, group, now),
+            clock: WallClock::default(),
+            loaded: entries.last().map_or(0, |entry| entry.index),
+            group,
+            started_at: now,
+            saved_at: Some(now),
+            asked: BTreeSet::new(),
+            corrected: Some(Vec::new()),
+            settled_at: None,
+        }
+    }
+
+    pub(super) const fn undated(&self) -> Option<u64> {
+        self.dates.undated
     }
 
     /// Starts again, because a snapshot has replaced the state.
     pub(super) fn restart(&mut self) {
-        (self.asked, self.corrected) = (BTreeSet::new(), Some(Vec::new()));
+        (self.asked, self.corrected, self.saved_at) = (BTreeSet::new(), Some(Vec::new()), None);
     }
 
     pub(super) fn learn(&mut self, mut ages: Ages, state: &State, now: Duration) {
@@ -49,34 +82,103 @@ impl Ageing {
         self.corrected = Some(Vec::new());
     }
 
-    pub(super) fn tick(&mut self, state: &mut State, cx: &mut Context) {
-        if state.next_value_expiry().is_none() || cx.has_bug(Bug::RestartRenewsValues) {
-            return;
-        }
-        let index = state.meta().index;
-        if cx.now >= self.mark_at {
-            self.mark_at = cx.now + INTERVAL;
-            self.timeline.merge(vec![(index, 0)], cx.now);
-        }
-        self.asked.retain(|link| cx.voters.contains_key(link));
-        let reached = cx.voters_of(self.group).filter(|(_, voter)| voter.applied <= index);
-        for link in Vec::from_iter(reached.map(|(link, _)| link)) {
-            if link != Link::LOCAL && self.asked.insert(link) {
-                cx.send_to_voter(link, self.group, ToVoter::AskAges);
-            }
-        }
-        if let Some(after) = self.corrected.take() {
-            self.corrected = state.age_values((&after, VALUES_PER_TICK), &self.timeline, cx.now);
+    pub(super) fn handle_applied(&mut self, entry: &LogEntry) {
+        if entry.index <= self.loaded {
+            self.dates.marks.extend(Change::date_of(&entry.payload).map(|at| (entry.index, at)));
         }
     }
 
-    /// Returns the row to save with a checkpoint, if that is due.
-    pub(super) fn poll_save(&mut self, state: &State, now: Duration) -> Option<Row> {
-        let scale = state.next_value_expiry()?.saturating_sub(now).min(now - self.started_at);
-        let interval = (scale / UNSAVED_ONE_IN).clamp(INTERVAL, SAVE_INTERVAL_MAX);
-        (now >= self.saved_at + interval).then(|| {
-            self.saved_at = now;
-            self.timeline.to_saved(self.group, now)
-        })
+    /// Notes that the state has all entries from before the current leader's term.
+    pub(super) fn handle_caught_up(&mut self, state: &State, cx: &Context) {
+        if self.dates.undated.is_none() {
+            self.dates.undated = Some(state.meta().index);
+            (self.corrected, self.saved_at) = (Some(Vec::new()), None);
+        }
+        if self.clock.latest(cx).is_none() {
+            self.read_clocks(state, cx);
+        }
+    }
+
+    pub(super) fn tick(&mut self, state: &mut State, is_caught_up: bool, cx: &mut Context) {
+        self.read_clocks(state, cx);
+        if state.next_value_expiry().is_some() && !cx.has_bug(Bug::RestartRenewsValues) {
+            self.timeline.mark(state.meta().index, cx.now);
+            self.count_outage(state, cx);
+            self.ask(state, cx);
+            self.correct(state, cx.now);
+        } else {
+            self.corrected = None;
+        }
+        if is_caught_up && self.corrected.is_none() && !self.clock.is_discovering {
+            self.settled_at.get_or_insert(cx.now);
+        }
+    }
+
+    /// Returns the row to save with a checkpoint, if that is due. It always is if the checkpoint
+    /// `has_entries`, because their dates are deleted with them.
+    pub(super) fn poll_save(
+        &mut self,
+        state: &State,
+        has_entries: bool,
+        cx: &Context,
+    ) -> Option<Row> {
+        let now = cx.now;
+        if let Some(saved_at) = self.saved_at {
+            let scale = state.next_value_expiry()?.saturating_sub(now).min(now - self.started_at);
+            let interval = (scale / UNSAVED_ONE_IN).clamp(SAVE_INTERVAL_MIN, SAVE_INTERVAL_MAX);
+            if !has_entries && now < saved_at + interval {
+                return None;
+            }
+        }
+        self.saved_at = Some(now);
+        self.timeline.mark(state.meta().index, now);
+        let dates = self.dates.with(self.timeline.ages(now), self.clock.latest(cx));
+        Some(self.timeline.to_saved(&dates, self.group, now))
+    }
+
+    fn read_clocks(&mut self, state: &State, cx: &Context) {
+        let earliest = self.clock.earliest(cx.now);
+        self.clock.update(self.group, &state.meta().membership, cx.now - self.started_at, cx);
+        if earliest != self.clock.earliest(cx.now) {
+            self.corrected = Some(Vec::new());
+        }
+        // Another voter has dated more of the log, and passes its ages on.
+        let reported = cx.voters_of(self.group).filter_map(|it| cx.readings.get(&it.0)?.undated);
+        self.dates.undated = reported.chain(self.dates.undated).min();
+    }
+
+    fn count_outage(&mut self, state: &State, cx: &mut Context) {
+        let reached = self.clock.earliest(cx.now).filter(|_| !self.dates.marks.is_empty());
+        let Some(reached_ms) = reached.map(unix_ms) else { return };
+        let age = |(index, at)| (index, reached_ms.saturating_sub(at));
+        let ages = take(&mut self.dates.marks).into_iter().map(age).collect();
+        self.learn(ages, state, cx.now);
+        // The others may have asked already.
+        let others = cx.voters_of(self.group).map(|it| it.0).filter(|&link| link != Link::LOCAL);
+        for link in Vec::from_iter(others) {
+            cx.send_to_voter(link, self.group, ToVoter::Ages(self.timeline.ages(cx.now)));
+        }
+    }
+
+    fn ask(&mut self, state: &State, cx: &mut Context) {
+        let (index, term) = (state.meta().index, state.meta().term);
+        self.asked.retain(|asked| cx.voters.contains_key(&asked.0) && asked.1 == term);
+        let reached = cx.voters_of(self.group).filter(|(_, voter)| voter.applied <= index);
+        for link in Vec::from_iter(reached.map(|(link, _)| link)) {
+            if link != Link::LOCAL && self.asked.insert((link, term)) {
+                cx.send_to_voter(link, self.group, ToVoter::AskAges);
+            }
+        }
+    }
+
+    fn correct(&mut self, state: &mut State, now: Duration) {
+        let Some(after) = self.corrected.take() else { return };
+        let evidence = Evidence {
+            timeline: &self.timeline,
+            now,
+            unix_ms: self.clock.earliest(now).map(unix_ms),
+            undated: self.dates.undated.unwrap_or(0),
+        };
+        self.corrected = state.age_values(&after, VALUES_PER_TICK, &evidence);
     }
 }

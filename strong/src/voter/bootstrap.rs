@@ -14,6 +14,9 @@ use crate::message::{Announcement, Link, ToVoter};
 use crate::status::Role;
 
 const INVITE_INTERVAL: Duration = Duration::from_millis(200);
+/// How long each founder of a networked group runs first. The peers of a lost group contact its
+/// voters again within about a second, and must report its locks before a new group grants any.
+const LISTEN_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Bootstrap {
@@ -21,12 +24,13 @@ pub(super) struct Bootstrap {
     nonce: u64,
     accepted: BTreeMap<String, Member>,
     invite_at: Duration,
+    started_at: Duration,
     pub(super) problem: Option<String>,
 }
 
 impl Bootstrap {
     pub(super) const fn new(now: Duration) -> Self {
-        Self { nonce: 0, accepted: BTreeMap::new(), invite_at: now, problem: None }
+        Self { nonce: 0, accepted: BTreeMap::new(), invite_at: now, started_at: now, problem: None }
     }
 
     pub(super) const fn deadline(&self) -> Duration {
@@ -40,7 +44,7 @@ impl Bootstrap {
         cx: &mut Context,
     ) {
         match message {
-            ToVoter::Invite { nonce, voters: list } if list == voters => {
+            ToVoter::Invite { nonce, voters: list } if list == voters && !self.is_listening(cx) => {
                 cx.send_to_voter(from, 0, ToVoter::Accept { nonce, member: own.clone() });
             }
             ToVoter::Accept { nonce, member }
@@ -64,8 +68,8 @@ impl Bootstrap {
         if let Some(group) = existing.max_by_key(|group| group.ancestors.len()) {
             return Some(group.clone());
         }
-        let is_creator =
-            voters.first() == Some(&own.name) && !cx.is_discovering && !cx.awaits_seeds;
+        let is_ready = !self.is_listening(cx) && !cx.is_discovering && !cx.awaits_seeds;
+        let is_creator = is_ready && voters.first() == Some(&own.name);
         self.accepted.insert(own.name.clone(), own.clone());
         if is_creator && (self.accepted.len() == voters.len() || cx.has_bug(Bug::BootstrapsAlone)) {
             let founders = self.accepted.values().cloned().collect();
@@ -85,6 +89,10 @@ impl Bootstrap {
             }
         }
         None
+    }
+
+    fn is_listening(&self, cx: &Context) -> bool {
+        cx.is_networked && cx.now < self.started_at + LISTEN_TIME
     }
 
     fn invite(&mut self, voters: &[String], cx: &mut Context) {

@@ -12,7 +12,7 @@ use super::consensus::Consensus;
 use crate::bugs::Bug;
 use crate::context::Context;
 use crate::lineage::{self, Lineage, Start};
-use crate::message::{Digest, FORKED, HALTED, Link, ToVoter};
+use crate::message::{Condition, Digest, Link, ToVoter};
 use crate::row::Row;
 use crate::state::State;
 use crate::status::Role;
@@ -134,12 +134,13 @@ impl Forks {
 
 /// Returns the problem of a group in which a running peer's voter has stopped with a fork.
 pub(super) fn halt(group: u64, cx: &Context) -> Option<String> {
-    let name = &cx.voters_of(group).find(|(_, voter)| voter.reports(FORKED))?.1.member.name;
-    Some(format!(
-        "{HALTED}, because voter {name} has another history; to keep the group's, stop {name} and \
+    let name =
+        &cx.voters_of(group).find(|(_, voter)| voter.reports(Condition::Forked))?.1.member.name;
+    Some(Condition::Halted.problem(&format!(
+        ", because voter {name} has another history; to keep the group's, stop {name} and \
          move its directory away, or to keep that of {name}, stop all voters and run `weft strong \
          recover` on its directory"
-    ))
+    )))
 }
 
 /// The remedy reported for a voter whose log does not match the group's.
@@ -147,5 +148,5 @@ pub(super) const REMEDY: &str = "if its directory was restored from a copy, move
     restart it, but if the others' were, stop all voters and run `weft strong recover` on this one";
 
 fn forked() -> String {
-    format!("{FORKED}; {REMEDY}")
+    Condition::Forked.problem(&format!("; {REMEDY}"))
 }

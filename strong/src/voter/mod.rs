@@ -10,6 +10,7 @@ mod replica;
 mod succession;
 #[cfg(test)]
 mod tests;
+mod wall_clock;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -218,6 +219,10 @@ impl Voter {
             Phase::Running(replica) => Some(replica),
             _ => None,
         }
+    }
+
+    pub(crate) fn undated(&self) -> Option<u64> {
+        self.replica()?.undated()
     }
 
     pub(crate) fn usage(&self) -> Usage {

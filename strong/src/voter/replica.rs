@@ -18,7 +18,6 @@ use crate::lineage::Lineage;
 use crate::message::{Chunk, Link, ToClient, ToVoter};
 use crate::state::{Change, Outcome, State};
 use crate::status::Role;
-use crate::timeline::Timeline;
 use crate::transfer::{Received, Receiver};
 
 const TICK: Duration = Duration::from_millis(100);
@@ -32,6 +31,8 @@ pub(super) struct Replica {
     consensus: Consensus,
     state: State,
     ageing: Ageing,
+    /// Whether values may have expired during an outage of the group. None is served meanwhile.
+    may_have_overdue: bool,
     forks: Forks,
     succession: Succession,
     verdict: Verdict,
@@ -73,11 +74,13 @@ impl Replica {
         cx: &Context,
     ) -> Result<Self, String> {
         let Stored { hard_state, mut rows, entries, .. } = stored;
-        let timeline = Timeline::take_saved(&mut rows, group.id, cx.now);
+        let ageing = Ageing::take_saved(&mut rows, &entries, group.id, cx.now);
         let forks = Forks::new(Lineage::take_saved(&mut rows, group.id));
-        let state = State::from_rows(rows.into_values(), cx.now);
+        let mut state = State::from_rows(rows.into_values(), cx.now);
+        state.is_original = group.ancestors.is_empty();
         Ok(Self {
-            ageing: Ageing::new(timeline, group.id, cx.now),
+            ageing,
+            may_have_overdue: state.next_value_expiry().is_some() || !entries.is_empty(),
             forks,
             has_restarted_ttls: state.next_expiry().is_some() || !entries.is_empty(),
             succession: Succession::default(),
@@ -103,6 +106,10 @@ impl Replica {
 
     pub(super) const fn state(&self) -> &State {
         &self.state
+    }
+
+    pub(super) const fn undated(&self) -> Option<u64> {
+        self.ageing.undated()
     }
 
     pub(super) fn term(&self) -> u64 {
@@ -187,8 +194,10 @@ impl Replica {
             }
             (ToVoter::Ages(ages), _) => self.ageing.learn(ages, &self.state, cx.now),
             (ToVoter::Lease(..), _) if !serves => {}
-            (ToVoter::Attempt(attempt, _), _) if !serves || is_busy => {
-                cx.send_to_client(from, ToClient::Outcome(attempt, Outcome::Deferred));
+            (ToVoter::Attempt(number, attempt), _)
+                if !serves || is_busy || self.may_have_overdue && attempt.uses_values() =>
+            {
+                cx.send_to_client(from, ToClient::Outcome(number, Outcome::Deferred));
             }
             (message, Some(leader)) => {
                 leader.handle_message(from, message, (&mut self.consensus, &self.state), cx)
@@ -217,8 +226,8 @@ impl Replica {
         let is_tick = cx.now >= self.next_tick;
         if is_tick {
             self.next_tick = cx.now + TICK;
-            self.ageing.tick(&mut self.state, cx);
         }
+        self.age_values(is_tick, cx);
         if self.is_alone() && self.leader.is_none() {
             if may_campaign && !expects_others && !self.is_outdated_copy(cx) {
                 self.consensus.elect_self();
@@ -229,9 +238,25 @@ impl Replica {
         self.update_role(cx);
         self.hand_over(cx.now);
         self.work(disk, cx)?;
-        self.take_checkpoint(disk, cx.now);
+        self.take_checkpoint(disk, cx);
         self.problem = self.find_problem(disk, cx);
         Ok(())
+    }
+
+    fn age_values(&mut self, is_tick: bool, cx: &mut Context) {
+        let is_caught_up = self.consensus.knows_leader() && self.state.meta().term == self.term();
+        if is_caught_up {
+            self.ageing.handle_caught_up(&self.state, cx);
+        }
+        if is_tick {
+            self.ageing.tick(&mut self.state, is_caught_up, cx);
+        }
+        if self.may_have_overdue && is_caught_up {
+            let settled_at = self.ageing.settled_at;
+            let is_behind = |it: &Leader| settled_at.is_none_or(|at| it.expired_until <= at);
+            self.may_have_overdue = self.state.next_value_expiry().is_some()
+                && self.leader.as_ref().is_some_and(is_behind);
+        }
     }
 
     fn is_alone(&self) -> bool {
@@ -268,8 +293,9 @@ impl Replica {
                 "the first election waits until all voters have joined"
             }
             _ => {
-                let of_leader =
-                    |it: &Leader| it.problem().or_else(|| self.state.grant_block(cx.now));
+                let overdue = "it is deleting the values that expired in an outage; wait for it";
+                let overdue = || self.may_have_overdue.then(|| overdue.to_owned());
+                let of_leader = |it: &Leader| it.problem(&self.state, cx).or_else(overdue);
                 return self
                     .leader
                     .as_ref()
@@ -298,7 +324,7 @@ impl Replica {
     fn work(&mut self, disk: &mut DiskQueue, cx: &mut Context) -> Result<(), String> {
         loop {
             if let Some(leader) = self.leader.as_mut().filter(|_| !self.is_stalled) {
-                leader.advance(&mut self.consensus, (&mut self.state, &self.ageing.timeline), cx);
+                leader.advance(&mut self.consensus, (&mut self.state, &self.ageing), cx);
                 if self.membership_ticket <= disk.completed {
                     leader.change_members(&mut self.consensus, &self.state, cx);
                 }
@@ -324,6 +350,7 @@ impl Replica {
         if let Some(index) = progress.installs {
             let offered = self.offered.take().filter(|state| state.meta().index == index);
             self.state = offered.ok_or("raft-rs has accepted a snapshot that was not offered")?;
+            self.state.is_original = self.group.ancestors.is_empty();
             self.forks.lineage.advance(self.state.meta());
             let lineage = self.forks.lineage.poll_save(self.group.id);
             disk.next_mut().snapshot = Some(self.state.snapshot().chain(lineage).collect());
@@ -368,6 +395,7 @@ impl Replica {
         let after = (self.state.meta().index, self.state.meta().term);
         let outcome = self.state.apply(entry, cx.now, cx.bug).map_err(unknown)?;
         self.forks.check_applied(after, (&self.consensus, &self.state), cx)?;
+        self.ageing.handle_applied(entry);
         let effects = self.state.take_effects();
         if let Some(leader) = &mut self.leader {
             leader.handle_applied((outcome, effects), &self.state, cx);
@@ -384,8 +412,8 @@ impl Replica {
         if let Some(term) = term.filter(|_| self.leader.is_none()) {
             self.leader = Some(Leader::new((self.group.id, term), self.tuning.chunk_bytes, cx.now));
             if std::mem::take(&mut self.has_restarted_ttls) {
-                let text = "any time to live from before this voter loaded its state counts from \
-                            then, and so ends late";
+                let text = "a lock's time to live from before this voter loaded its state counts \
+                            from then, and so ends late";
                 cx.emit(Output::Info(text.to_owned()));
             }
             if cx.has_bug(Bug::ElectionRenewsLocks) {
@@ -428,13 +456,14 @@ impl Replica {
         self.leaving = Some(if is_waiting { Leaving::HandingOver } else { Leaving::Done });
     }
 
-    fn take_checkpoint(&mut self, disk: &mut DiskQueue, now: Duration) {
+    fn take_checkpoint(&mut self, disk: &mut DiskQueue, cx: &Context) {
+        let now = cx.now;
         let (index, (last, due_at)) = (self.state.meta().index, self.checkpoint);
         let is_due = now >= due_at || self.state.changed_rows() >= self.tuning.checkpoint_rows;
         if !is_due || disk.is_writing() {
             return;
         }
-        let ages = self.ageing.poll_save(&self.state, now);
+        let ages = self.ageing.poll_save(&self.state, index > last, cx);
         let local =
             Vec::from_iter(ages.into_iter().chain(self.forks.lineage.poll_save(self.group.id)));
         if index > last || !local.is_empty() {

@@ -11,11 +11,15 @@ use weft_strong::{
 
 const STEP: Duration = Duration::from_millis(5);
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long a new peer discovers the others, which is enough for a round trip.
+const DISCOVERY: Duration = Duration::from_millis(50);
+const WALL_START_US: u64 = 1_750_000_000_000_000;
 /// A peer without a voter.
 pub(crate) const CLIENT: char = 'z';
 
 struct Peer {
     node: Node<char>,
+    started_at: Duration,
     inbox: Vec<(char, Vec<u8>)>,
     write: Option<(Duration, Box<DiskWrite>)>,
 }
@@ -34,6 +38,8 @@ pub(crate) struct Cluster {
     pub(crate) apart: Vec<char>,
     /// The peers whose seeds have not answered.
     pub(crate) unseeded: Vec<char>,
+    /// The seconds by which the wall clocks of peers are ahead.
+    pub(crate) clock_errors_s: BTreeMap<char, i64>,
     /// Whether peers may log problems.
     pub(crate) has_mistakes: bool,
     /// The outputs that end or advance a call.
@@ -57,14 +63,16 @@ impl Cluster {
             stored: self.disks.get(&name).cloned().unwrap_or_default(),
             tuning: Tuning { checkpoint_rows: 4, retained_bytes: 1_000, chunk_bytes: 500 },
         });
-        let mut node = Node::new(Config { seed: self.next_id(), voter, bug: None }, self.clock());
+        let mut node =
+            Node::new(Config { seed: self.next_id(), voter, bug: None }, self.clock(name));
         for (&other, peer) in &mut self.peers {
             if self.apart.contains(&name) == self.apart.contains(&other) {
                 peer.node.handle_connected(name);
                 node.handle_connected(other);
             }
         }
-        self.peers.insert(name, Peer { node, inbox: Vec::new(), write: None });
+        self.peers
+            .insert(name, Peer { node, started_at: self.now, inbox: Vec::new(), write: None });
     }
 
     pub(crate) fn heal(&mut self) {
@@ -86,7 +94,7 @@ impl Cluster {
         let (directory, text) = (tempfile::tempdir().expect("a directory"), name.to_string());
         let open = || Directory::open(directory.path(), &text).expect("a valid directory");
         open().0.write(&content).expect("a working disk");
-        recover(directory.path(), Some(&text), backup, self.next_id(), self.clock().wall_us)
+        recover(directory.path(), Some(&text), backup, self.next_id(), self.clock(name).wall_us)
             .expect("a recovery");
         self.disks.insert(name, open().1);
     }
@@ -192,15 +200,19 @@ impl Cluster {
         self.call(Request::Command(Command::Txn(Txn { then: vec![op], ..Txn::default() })))
     }
 
-    const fn clock(&self) -> Now {
-        Now { at: self.now, wall_us: 1_000_000 + self.now.as_micros() as u64 }
+    pub(crate) fn clock(&self, name: char) -> Now {
+        let error_us = self.clock_errors_s.get(&name).map_or(0, |seconds| seconds * 1_000_000);
+        let wall_us = WALL_START_US + self.now.as_micros() as u64;
+        Now { at: self.now, wall_us: wall_us.saturating_add_signed(error_us) }
     }
 
     fn step(&mut self) {
         self.now += STEP;
-        let (now, mut sent) = (self.clock(), Vec::new());
-        for (&name, Peer { node, inbox, write }) in &mut self.peers {
-            node.begin(now, false);
+        let clocks = Vec::from_iter(self.peers.keys().map(|&name| self.clock(name)));
+        let mut sent = Vec::new();
+        for ((&name, peer), now) in self.peers.iter_mut().zip(clocks) {
+            let Peer { node, started_at, inbox, write } = peer;
+            node.begin(now, now.at < *started_at + DISCOVERY);
             node.set_awaits_seeds(self.unseeded.contains(&name));
             if let Some((_, write)) =
                 write.take_if(|it| it.0 <= now.at && !self.slow_disks.contains(&name))

@@ -1,8 +1,10 @@
 //! The life of a group on a perfect network. The simulator in `weft::sim` adds the faults.
 
 mod cluster;
+mod downtime;
 mod expiry;
 mod histories;
+mod holders;
 mod service;
 
 use std::time::Duration;

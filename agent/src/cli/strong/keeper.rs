@@ -224,10 +224,10 @@ impl Keeper {
     fn taken(&self) -> Failure {
         let name = &self.terms.name;
         let message = match self.terms.wait.filter(|wait| !wait.is_zero()) {
-            // Only a recovered group lets a request wait for a lock that has no holder.
+            // A request waits for a lock that has no holder only while the group grants none.
             Some(_) if self.read().is_ok_and(|lock| !lock.held && lock.waiters > 0) => {
-                let cause =
-                    "the group was recovered, and grants no locks yet; see `weft strong status`";
+                let cause = "the group was recovered or replaced, and grants no locks yet; see \
+                             `weft strong status`";
                 return Failure::new(AGENT, format!("cannot acquire {name:?}: {cause}"));
             }
             Some(wait) => format!("{name:?} is still taken after {}", duration::format(wait)),

@@ -160,6 +160,7 @@ impl Engine {
                     return Ok(());
                 }
             };
+        batch.deadlines.restore(&mut writes);
         self.strong.queue.put_back(batch.jobs.split_off(results.len()));
         // Counted in advance, so that the branch for a conflict can place the claim.
         batch.claim.add_setback();

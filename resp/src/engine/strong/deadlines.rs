@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft::strong::raw::Key;
+use weft::strong::raw::{Expiry, Key, Op};
 
 use super::watch::Snapshot;
 use crate::keyspace::{image_deadline, with_image_deadline};
@@ -45,5 +45,17 @@ impl Deadlines {
             }
             known.is_some()
         })
+    }
+
+    /// Gives each write that keeps its key's time to live the stored deadline back.
+    pub(super) fn restore(&self, writes: &mut [Op]) {
+        for write in writes {
+            if let Op::Put(key, image, Expiry::Keep) = write
+                && let Some(&(stored, _)) =
+                    self.0.get(key).filter(|(stored, local)| stored != local)
+            {
+                *image = with_image_deadline(image, stored).into();
+            }
+        }
     }
 }

@@ -201,10 +201,9 @@ impl Consensus {
     }
 
     /// Appends changes to the leader's log. Returns the index of the first, unless all are refused.
-    pub(super) fn propose<'a>(&mut self, changes: impl Iterator<Item = &'a Change>) -> Option<u64> {
+    pub(super) fn propose(&mut self, payloads: impl Iterator<Item = Vec<u8>>) -> Option<u64> {
         let first = self.last_index() + 1;
-        let entries =
-            changes.map(|it| Entry { data: crate::encode(it).into(), ..Entry::default() });
+        let entries = payloads.map(|it| Entry { data: it.into(), ..Entry::default() });
         let (msg_type, entries) = (MessageType::MsgPropose, entries.collect());
         let message = Message { msg_type, from: self.id(), entries, ..Message::default() };
         (self.role() == Role::Leader && self.node.step(message).is_ok()).then_some(first)

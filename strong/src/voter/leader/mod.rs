@@ -1,5 +1,6 @@
 //! The work of a leader during one term: proposing commands, confirming reads and replying.
 
+mod embargo;
 mod leases;
 mod members;
 mod parked;
@@ -10,11 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::time::Duration;
 
+use self::embargo::Embargo;
 use self::leases::Leases;
 use self::members::Members;
 use self::parked::Parked;
 use self::transfers::Transfers;
 use self::witnesses::Witnesses;
+use super::ageing::Ageing;
 use super::consensus::Consensus;
 use crate::bugs::Bug;
 use crate::context::Context;
@@ -22,8 +25,9 @@ use crate::group::Membership;
 use crate::limits::STATE_BYTES_MAX;
 use crate::message::{Attempt, LeaseTicket, Link, ToClient, ToVoter};
 use crate::request::{Command, Query};
+use crate::row::RowKey;
 use crate::state::{Change, Effects, Outcome, State};
-use crate::timeline::Timeline;
+use crate::timeline::{Timeline, unix_ms};
 
 /// The most requests and replies that wait here. Further requests are deferred.
 const BACKLOG_MAX: usize = 1 << 18;
@@ -59,8 +63,10 @@ pub(super) struct Leader {
     proposals: Vec<(Option<(Link, u64)>, Change)>,
     /// The attempts in the log, by index.
     proposed: BTreeMap<u64, (Link, u64)>,
-    /// The index of the last expiry in the log.
+    /// The index of the last expiry or block of grants in the log.
     last_expiry: u64,
+    /// The values that were due before this time have been deleted.
+    pub(super) expired_until: Duration,
     reads: Vec<Read>,
     rounds: VecDeque<Round>,
     last_round: u64,
@@ -69,6 +75,7 @@ pub(super) struct Leader {
     members: Members,
     transfers: Transfers,
     witnesses: Witnesses,
+    embargo: Embargo,
 }
 
 impl Leader {
@@ -78,6 +85,7 @@ impl Leader {
             proposals: Vec::new(),
             proposed: BTreeMap::new(),
             last_expiry: 0,
+            expired_until: Duration::ZERO,
             reads: Vec::new(),
             rounds: VecDeque::new(),
             last_round: 0,
@@ -86,6 +94,7 @@ impl Leader {
             members: Members::new(group, now),
             transfers: Transfers::new(group, chunk_bytes),
             witnesses: Witnesses::default(),
+            embargo: Embargo::new(group),
         }
     }
 
@@ -94,8 +103,9 @@ impl Leader {
         self.witnesses.admits(link)
     }
 
-    pub(super) fn problem(&self) -> Option<String> {
-        self.witnesses.problem()
+    pub(super) fn problem(&self, state: &State, cx: &Context) -> Option<String> {
+        let embargo = || Some(state.explain_block(self.embargo.unenforced(state, cx)?));
+        self.witnesses.problem().or_else(embargo).or_else(|| state.grant_block(cx.now))
     }
 
     pub(super) fn heard_from(&mut self, id: u64, now: Duration) {
@@ -123,7 +133,7 @@ impl Leader {
         state: &State,
         cx: &mut Context,
     ) {
-        if self.problem().is_some() {
+        if self.witnesses.has_lost_writes() {
             // The snapshot could replace the only copy of the writes that this leader lacks.
             return consensus.report_snapshot(to, false);
         }
@@ -199,20 +209,30 @@ impl Leader {
     pub(super) fn advance(
         &mut self,
         consensus: &mut Consensus,
-        (state, timeline): (&mut State, &Timeline),
+        (state, ageing): (&mut State, &Ageing),
         cx: &mut Context,
     ) {
         // Until then, this leader may not know all committed entries.
         if state.meta().term == self.term {
-            self.serve_reads(consensus, (state, timeline), cx);
+            self.serve_reads(consensus, (state, &ageing.timeline), cx);
+            if self.witnesses.has_lost_writes() {
+                self.embargo.handle_lost_writes(cx);
+            }
             if state.meta().index >= self.last_expiry {
+                self.expired_until = state.next_value_expiry().unwrap_or(cx.now).min(cx.now);
+                let block = self.embargo.change(state, cx);
                 let due = std::iter::from_fn(|| state.poll_expiry(cx.now, EXPIRY_RETRY_DELAY));
-                self.proposals.extend(due.take(EXPIRIES_MAX).map(|change| (None, change)));
+                // The end of an earlier block would also end this one.
+                let due = due.take(EXPIRIES_MAX).filter(|change| {
+                    block.is_none() || !matches!(change, Change::Expire(RowKey::Meta, _))
+                });
+                let changes = block.clone().into_iter().chain(due);
+                self.proposals.extend(changes.map(|change| (None, change)));
             }
             let change = self.leases.poll_change(state.meta(), cx.now);
             self.proposals.extend(change.map(|change| (None, change)));
         }
-        self.propose(consensus, cx);
+        self.propose(consensus, ageing.clock.latest(cx).map(unix_ms), cx);
         self.transfers.expire(consensus, cx);
         self.leases.release(state.meta(), cx);
     }
@@ -274,7 +294,9 @@ impl Leader {
         state: &State,
         cx: &mut Context,
     ) {
-        if self.backlog() >= BACKLOG_MAX {
+        let is_withheld = matches!(attempt, Attempt::Command { command: Command::Acquire(..), .. })
+            && self.embargo.unenforced(state, cx).is_some();
+        if is_withheld || self.backlog() >= BACKLOG_MAX {
             return cx.send_to_client(caller.0, ToClient::Outcome(caller.1, Outcome::Deferred));
         }
         match attempt {
@@ -309,17 +331,19 @@ impl Leader {
         self.parked.cancel(caller, self.last_round + 1);
     }
 
-    fn propose(&mut self, consensus: &mut Consensus, cx: &mut Context) {
+    fn propose(&mut self, consensus: &mut Consensus, date_ms: Option<u64>, cx: &mut Context) {
         if self.proposals.is_empty() {
             return;
         }
-        let first = consensus.propose(self.proposals.iter().map(|(_, change)| change));
+        let first = consensus.propose(self.proposals.iter().map(|(_, it)| it.encode(date_ms)));
         for (offset, (caller, change)) in (0..).zip(self.proposals.drain(..)) {
             match (first, caller, change) {
                 (Some(first), Some(caller), _) => {
                     self.proposed.insert(first + offset, caller);
                 }
-                (Some(first), None, Change::Expire(..)) => self.last_expiry = first + offset,
+                (Some(first), None, Change::Expire(..) | Change::BlockGrants(_)) => {
+                    self.last_expiry = first + offset;
+                }
                 (first, None, Change::SetLeases(_)) => {
                     self.leases.set_change_index(first.map(|it| it + offset))
                 }

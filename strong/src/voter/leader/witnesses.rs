@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::context::Context;
-use crate::message::{HALTED, Link, Seen, ToClient};
+use crate::message::{Condition, Link, Seen, ToClient};
 use crate::row::Meta;
 
 #[derive(Default)]
@@ -50,14 +50,18 @@ impl Witnesses {
         self.ahead.is_empty() && !self.unchecked.contains_key(&link)
     }
 
+    pub(super) fn has_lost_writes(&self) -> bool {
+        !self.ahead.is_empty()
+    }
+
     pub(super) fn problem(&self) -> Option<String> {
         self.ahead.values().max().map(|revision| {
-            format!(
-                "{HALTED}, because it has lost revision {revision}, which a running peer has \
+            Condition::Halted.problem(&format!(
+                ", because it has lost revision {revision}, which a running peer has \
                  seen; if directories were restored from copies, stop all voters and run \
                  `weft strong recover` on the newest one, or accept the loss by restarting the \
                  peers that report it in `weft doctor`"
-            )
+            ))
         })
     }
 

@@ -221,6 +221,23 @@ fn skewed_clock_does_not_change_the_time_left() {
 }
 
 #[test]
+fn deadline_survives_an_edit_under_a_skewed_clock_and_an_outage() {
+    let mut settings = settings(3);
+    settings.clock_skew = seconds(30);
+    let mut cluster = Cluster::strong(1, 3, settings);
+    let [right, fast] = [0, 1].map(|index| cluster.connect_strong(cluster.agents()[index]));
+    let exact = ("PEXPIRETIME n", "4102444800000");
+    cluster.check(right, &[("SET n 1 EXAT 4102444800", "OK"), ("SET short 1 EX 20", "OK")]);
+    cluster.check(fast, &[("INCR n", "2")]);
+    cluster.check(right, &[exact]);
+    cluster.agents().into_iter().for_each(|agent| cluster.crash(agent));
+    cluster.run_for(seconds(60));
+    let [agent, ..] = [0, 1, 2].map(|host| cluster.start(host));
+    let right = cluster.wait_for_group(agent);
+    cluster.check(right, &[("GET short", "nil"), ("DBSIZE", "1"), exact]);
+}
+
+#[test]
 fn settings_of_replicated_databases_do_not_apply() {
     let mut settings = settings(1);
     settings.config.max_memory = Some(1);

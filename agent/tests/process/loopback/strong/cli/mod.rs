@@ -2,6 +2,7 @@
 
 mod elections;
 mod locks;
+mod outages;
 mod supervision;
 mod values;
 mod voters;
