@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use tempfile::TempDir;
 use weft::{
@@ -110,7 +111,10 @@ async fn saved_cache_has_a_readable_header() {
     }
 }
 
-async fn assert_rows(release: &Release, store: impl Store) {
+/// `deadline_ms` is the Unix time that the row `expiring` has in the fixture.
+async fn assert_rows(release: &Release, store: impl Store, deadline_ms: u128) {
+    let now_ms = || SystemTime::now().duration_since(UNIX_EPOCH).expect("a set clock").as_millis();
+    let before_ms = now_ms();
     let page = store.scan(b"", None, 100).await.expect("the store is readable");
     let rows: Vec<_> = page.entries.iter().map(|(key, row)| (&key[..], &row.bytes[..])).collect();
     let expected: &[(&[u8], &[u8])] = match release.name {
@@ -125,6 +129,11 @@ async fn assert_rows(release: &Release, store: impl Store) {
     for (key, row) in &page.entries {
         assert_eq!(row.codec, Codec::<String>::name(&Raw));
         assert_eq!(row.ttl.is_some(), key == b"expiring");
+        if let Some(ttl) = row.ttl {
+            // A store reports the time left when it read the row, rounded to a millisecond.
+            let read_at_ms = deadline_ms - ttl.as_millis();
+            assert!((before_ms - 1..=now_ms() + 1).contains(&read_at_ms), "{ttl:?}");
+        }
     }
 }
 
@@ -135,7 +144,8 @@ async fn file_store_keeps_its_rows() {
         let (archive, directory) = (release.copy("file-store.tar.gz"), release.directory.path());
         let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(directory).status();
         assert!(unpacked.unwrap().success());
-        assert_rows(&release, FileStore::open(directory.join("file-store")).unwrap()).await;
+        let store = FileStore::open(directory.join("file-store")).unwrap();
+        assert_rows(&release, store, 4_005_875_053_203).await;
     }
 }
 
@@ -145,7 +155,8 @@ async fn sqlite_store_keeps_its_rows() {
         let release = Release::new(name).await;
         let url = format!("sqlite://{}", release.copy("store.sqlite").display());
         let pool = sqlx::SqlitePool::connect(&url).await.unwrap();
-        assert_rows(&release, SqlStore::sqlite(pool, "sessions").await.unwrap()).await;
+        let store = SqlStore::sqlite(pool, "sessions").await.unwrap();
+        assert_rows(&release, store, 4_005_875_053_221).await;
     }
 }
 

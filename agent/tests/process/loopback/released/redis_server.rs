@@ -32,8 +32,7 @@ pub(super) fn assert_keys_of_fc357ba(redis: &mut Connection) {
         assert_eq!(run::<i64>(redis, command), expected, "{command}");
     }
     for key in ["expiring", "expiring-hash"] {
-        const YEAR_2099: i64 = 4_070_908_800;
-        assert!(run::<i64>(redis, &format!("EXPIRETIME {key}")) > YEAR_2099, "{key}");
+        assert_eq!(run::<i64>(redis, &format!("PEXPIRETIME {key}")), 4_102_444_800_000, "{key}");
     }
     assert_eq!(redis.get::<_, Vec<u8>>(b"\xff\0").expect("a reply"), b"\0\xff\n");
 }

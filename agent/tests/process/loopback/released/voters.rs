@@ -23,8 +23,8 @@ fn assert_released_values(release: &str, agents: &[Agent]) {
         assert_eq!(read(key)["value"], value, "{key}");
     }
     assert_eq!(read("key=mode")["revision"], recorded(release)["mode_revision"]);
-    // A time to live counts only while the voters run.
-    assert_eq!(read("key=expiring")["found"], true);
+    // These releases stored no dates, so the age of their files does not count.
+    assert_eq!(read("key=expiring")["value"], "v");
     assert_eq!(read("key=gone")["found"], false);
 
     wait_for_leader(agents);
