@@ -65,14 +65,7 @@ impl Inspector {
 
     fn audited_peers(&self) -> Vec<String> {
         let Some(view) = self.source.view() else { return vec![self.source.name.clone()] };
-        // A member that is down has a finding until an operator forgets it.
-        let is_missed = |name: &String| {
-            view.status
-                .findings
-                .iter()
-                .any(|it| it.code == "member_down" && it.peer.as_ref() == Some(name))
-        };
-        let members = view.members.iter().filter(|it| it.state.is_live() || is_missed(&it.name));
-        members.map(|member| member.name.clone()).collect()
+        let live = view.members.iter().filter(|member| member.state.is_live());
+        live.map(|member| &member.name).chain(view.absent.values()).cloned().collect()
     }
 }

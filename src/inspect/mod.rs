@@ -22,6 +22,7 @@
 mod audit;
 mod audit_driver;
 mod canary;
+mod clocks;
 mod inspector;
 mod links;
 mod message;

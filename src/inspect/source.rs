@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwapOption;
 use tokio::sync::Semaphore;
 use weft_cache::{BootTime, CacheStats};
 
@@ -35,6 +36,8 @@ pub(crate) struct Source {
     operations: Mutex<OperationStats>,
     health_rules: Mutex<HealthRules>,
     recorder: Mutex<Recorder>,
+    /// The result of the last comparison of wall clocks.
+    pub(super) clock_skew: ArcSwapOption<Finding>,
     /// Held by the thread that computes digests for an audit.
     pub(super) audit_permit: Arc<Semaphore>,
     /// One entry for each live [`Annotation`](super::Annotation).
@@ -61,6 +64,7 @@ impl Source {
             operations: Mutex::default(),
             health_rules: Mutex::default(),
             recorder: Mutex::default(),
+            clock_skew: ArcSwapOption::empty(),
             audit_permit: Arc::new(Semaphore::new(1)),
             annotations: Mutex::default(),
         })
@@ -106,15 +110,13 @@ impl Source {
             findings.extend(self.registry.refusals.findings(now));
             let passing = self.passing_refusals();
             findings.extend(self.recorder().lasting(passing));
-            findings.extend(self.replicas.findings().into_iter().map(|it| {
-                let severity = match (it.code, &it.peer) {
-                    ("replica_writers", _) => Severity::Info,
-                    ("replica_context_full" | "replica_doubtful" | "replica_shares", _)
-                    | (_, Some(_)) => Severity::Warning,
-                    (_, None) => Severity::Critical,
-                };
-                Finding { peer: it.peer, ..Finding::from_warning(it.code, severity, &it.text) }
-            }));
+            findings.extend(self.replicas.findings());
+        }
+        // The event loop reports a clock that is far ahead from the peer's writes.
+        if let Some(skew) = self.clock_skew.load().as_deref()
+            && !findings.iter().any(|it| (&it.code, &it.peer) == (&skew.code, &skew.peer))
+        {
+            findings.push(skew.clone());
         }
         if self.shared.as_deref().is_some_and(Shared::has_failed) {
             findings.insert(0, loop_failed());
@@ -125,15 +127,15 @@ impl Source {
     /// Returns the present refusals that are normal for a moment, and faults if they last.
     fn passing_refusals(&self) -> Vec<Finding> {
         let writes = self.shared.as_ref().and_then(|shared| shared.queue.write_refusal());
-        let writes = writes.map(|it| ("writes_exhausted", Severity::Critical, it.to_string()));
-        let acks = self.registry.mailbox().reserve_ack_slot().is_none().then(|| {
-            let text = "too many calls are waiting for acknowledgements; restore the peers that do \
-                        not answer, or use shorter timeouts";
-            ("acks_exhausted", Severity::Warning, text.to_owned())
+        let writes = writes.map(|it| {
+            Finding::from_warning("writes_exhausted", Severity::Critical, &it.to_string())
         });
-        let copying = self.replicas.copying().map(|it| ("replica_copying", Severity::Warning, it));
-        let all = [writes, acks, copying].into_iter().flatten();
-        all.map(|(code, severity, text)| Finding::from_warning(code, severity, &text)).collect()
+        let acks = self.registry.mailbox().reserve_ack_slot().is_none().then(|| {
+            let message = "too many calls are waiting for acknowledgements";
+            let remedy = "restore the peers that do not answer, or use shorter timeouts";
+            Finding::new("acks_exhausted", Severity::Warning, message, remedy)
+        });
+        [writes, acks, self.replicas.copying()].into_iter().flatten().collect()
     }
 
     /// Locks the statistics of waits for other regions.

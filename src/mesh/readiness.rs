@@ -110,7 +110,7 @@ impl Mesh {
     /// open fail with [`ReplicatedError::Unavailable`](crate::ReplicatedError::Unavailable).
     #[must_use]
     pub fn replica_refusal(&self) -> Option<String> {
-        self.inner.registry.refusal.load().as_deref().cloned()
+        self.inner.registry.refusal.load().as_deref().map(ToString::to_string)
     }
 
     fn gates_for(&self, status: &Status) -> Vec<Gate> {

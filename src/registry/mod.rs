@@ -26,6 +26,7 @@ mod repeat_timer;
 mod repeats;
 mod resumption;
 mod timers;
+mod unadmitted;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -62,6 +63,7 @@ pub(crate) use self::open_writes::{Listed, OPEN_WRITE_REASON, OpenWrites};
 pub(crate) use self::repeats::{Repeats, SLOT as REPEAT_SLOT};
 pub(crate) use self::resumption::{Resumption, State};
 use self::timers::Timers;
+pub(crate) use self::unadmitted::Unadmitted;
 use crate::bugs::StalenessBug;
 use crate::finding::{Finding, Refusals};
 use crate::key_trace::KeyTraces;
@@ -121,7 +123,7 @@ pub(crate) struct Registry {
     pub(crate) strong_findings: ArcSwap<Vec<(std::time::Instant, Finding)>>,
     pub(crate) refusals: Refusals,
     /// Why this peer does not serve replicated values, if it does not.
-    pub(crate) refusal: ArcSwapOption<String>,
+    pub(crate) refusal: ArcSwapOption<Unadmitted>,
     /// The current warnings of this peer's gateway, if it runs one.
     pub(crate) gateway_warnings: ArcSwap<Vec<String>>,
     /// The counters of this peer's gateway, with one entry per configured link.

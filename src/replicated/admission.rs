@@ -11,6 +11,9 @@ use std::time::Duration;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
+use crate::finding::{Finding, Severity};
+use crate::registry::Unadmitted;
+
 /// How long after its start a peer without seeds waits for peers that have it as their seed. They
 /// greet it at least twice in that time.
 pub(super) const GREETING_WAIT: Duration = Duration::from_secs(1);
@@ -18,8 +21,6 @@ pub(super) const GREETING_WAIT: Duration = Duration::from_secs(1);
 /// seeds send a request at least every 19 seconds, so a key mismatch would have been noticed by
 /// then. Afterwards, a misconfigured newcomer cannot stop it.
 pub(crate) const FIRST_PEER_LATCH: Duration = Duration::from_secs(60);
-/// How the refusal of a peer that others do not admit begins.
-pub(super) const SHUT_OUT: &str = "this peer cannot join its mesh";
 /// How long joining may take after another peer has responded.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -57,7 +58,7 @@ impl Admission {
     }
 
     /// Returns why this peer must not serve, with the remedy.
-    pub(super) fn refusal(&mut self, node: &Node, now: Now) -> Option<String> {
+    pub(super) fn refusal(&mut self, node: &Node, now: Now) -> Option<Unadmitted> {
         if self.is_settled && self.min_members == 0 {
             return None;
         }
@@ -66,46 +67,47 @@ impl Admission {
         self.is_settled |= alive > 1;
         if !self.is_settled {
             self.is_expected |= uptime <= GREETING_WAIT && node.refused_key(now).is_some();
-            if let Some(reason) = self.exclusion(node, now) {
-                return Some(format!("{SHUT_OUT}: {reason}"));
+            if let Some((cause, remedy)) = self.exclusion(node, now) {
+                let message = format!("this peer cannot join its mesh: {cause}");
+                let finding = Finding::new("isolated", Severity::Critical, message, remedy);
+                return Some(Unadmitted::ShutOut(finding));
             }
             self.is_settled = uptime > FIRST_PEER_LATCH && self.answered_since.is_none();
         }
-        let min = self.min_members;
-        if alive < min {
-            return Some(format!(
-                "{alive} of {min} required members are live; check seeds, key and cluster name"
-            ));
+        if alive < self.min_members {
+            return Some(Unadmitted::TooFewMembers { live: alive, required: self.min_members });
         }
         self.min_members = 0;
         None
     }
 
-    /// Returns the evidence that other peers exist but do not admit this one.
-    fn exclusion(&mut self, node: &Node, now: Now) -> Option<String> {
+    /// Returns the evidence that other peers exist but do not admit this one, and the remedy.
+    fn exclusion(&mut self, node: &Node, now: Now) -> Option<(String, &'static str)> {
         if self.awaits_broker {
-            return Some("it has not reached its broker; see this peer's status".to_owned());
+            return Some(("it has not reached its broker".to_owned(), "see this peer's status"));
         }
         let is_seed = |from: &SocketAddr| self.seeds.contains(from);
         let other_key = node.refused_key(now).map(|(from, _)| from);
         if let Some(from) = other_key.filter(|from| self.is_expected || is_seed(from)) {
-            return Some(format!("{from} uses another key; give both peers the same key file"));
+            return Some((format!("{from} uses another key"), "give both peers the same key file"));
         }
         if let Some(from) = node.foreign_cluster(now).filter(is_seed) {
-            return Some(format!(
-                "its seed {from} belongs to another cluster; correct the cluster name or the seeds"
+            return Some((
+                format!("its seed {from} belongs to another cluster"),
+                "correct the cluster name or the seeds",
             ));
         }
         if let Some(from) = node.other_version(now).filter(is_seed) {
-            return Some(format!(
-                "its seed {from} uses an unsupported protocol version; upgrade the older peer"
+            return Some((
+                format!("its seed {from} uses an unsupported protocol version"),
+                "upgrade the older peer",
             ));
         }
         let answer = node.answered(now);
         self.answered_since = answer.map(|_| self.answered_since.unwrap_or(now.at));
         let name = &answer?.by.name;
         (now.at >= self.answered_since? + JOIN_TIMEOUT).then(|| {
-            format!("{name} responds but does not admit it; see the warnings of both peers")
+            (format!("{name} responds but does not admit it"), "see the warnings of both peers")
         })
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::causal_context::CausalContext;
 use super::entry::Entry;
 use super::storage::Storage;
+use crate::finding::{Finding, Severity};
 use crate::log;
 
 /// The most keys that one warning lists. The next ones follow once those are resolved.
@@ -78,17 +79,18 @@ impl Doubtful {
     }
 
     /// Returns the message and remedy of the finding about `other`, if there is one.
-    pub(super) fn warning(&self, namespace: &str, other: &str) -> Option<String> {
+    pub(super) fn finding(&self, namespace: &str, other: &str) -> Option<Finding> {
         let (holder, doubter) = match (self.kept_keys.is_empty(), self.has_refused) {
             (false, _) => ("this peer", other),
             (true, true) => (other, "this peer"),
             (true, false) => return None,
         };
-        Some(format!(
+        let message = format!(
             "{holder} has values of namespace {namespace} that {doubter} does not copy, because it \
-             may have deleted them long ago; write or delete them again on {holder}, whose log \
-             lists the keys"
-        ))
+             may have deleted them long ago"
+        );
+        let remedy = format!("write or delete them again on {holder}, whose log lists the keys");
+        Some(Finding::new("replica_doubtful", Severity::Warning, message, remedy))
     }
 }
 

@@ -10,7 +10,6 @@ use weft_cache::sync::woken;
 use weft_proto::id::{Namespace, Origin};
 
 use super::additions::Additions;
-use super::admission::SHUT_OUT;
 use super::budget::Budget;
 use super::causal::CLOCK_ENTRIES_MAX;
 use super::causal_context::CausalState;
@@ -24,24 +23,9 @@ use super::residency::Residency;
 use super::restored_deadlines::RestoredDeadlines;
 use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
-use crate::registry::Registry;
+use crate::finding::{Finding, Severity};
+use crate::registry::{Registry, Unadmitted};
 use crate::snapshot::SavedFile;
-
-/// A condition that an operator must correct, which the mesh reports as a finding.
-#[derive(Clone, Debug)]
-pub(crate) struct Problem {
-    pub(crate) code: &'static str,
-    /// The other peer that it concerns.
-    pub(crate) peer: Option<String>,
-    /// The message and the remedy, separated by a semicolon.
-    pub(crate) text: String,
-}
-
-impl Problem {
-    pub(super) const fn doubtful(text: String) -> Self {
-        Self { code: "replica_doubtful", peer: None, text }
-    }
-}
 
 /// What a snapshot has left for the event loop to take over.
 #[derive(Debug, Default)]
@@ -127,7 +111,7 @@ pub(super) struct ReplicaShared {
     pub(super) is_merged: bool,
     pub(super) additions: Mutex<Additions>,
     /// The differences from other replicas' schemas.
-    pub(super) findings: Mutex<Vec<Problem>>,
+    pub(super) findings: Mutex<Vec<Finding>>,
     /// Whether this peer must send no values to other regions, because another replica limits them
     /// to other regions than this one does. Relaxed: it publishes no other data.
     pub(super) is_sealed: AtomicBool,
@@ -423,46 +407,46 @@ impl ReplicaTable {
     }
 
     /// Returns why the open replicas do not serve, and how they differ from those of other peers.
-    pub(crate) fn findings(&self) -> Vec<Problem> {
+    pub(crate) fn findings(&self) -> Vec<Finding> {
         let findings = |shared: Arc<ReplicaShared>| {
             let mut all = shared.findings.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let regions = shared.doubtful_by_region.lock().unwrap_or_else(PoisonError::into_inner);
             for (region, found) in regions.iter() {
                 let other = format!("the gateway of region {region}");
-                all.extend(found.warning(shared.name.as_str(), &other).map(Problem::doubtful));
+                all.extend(found.finding(shared.name.as_str(), &other));
             }
             let (name, limit) = (&shared.name, shared.limit);
             all.extend(shared.refusal().map(|reason| {
                 let text = format!("namespace {name} is unavailable: {reason}");
-                Problem { code: "replica_unavailable", peer: None, text }
+                Finding::from_warning("replica_unavailable", Severity::Critical, &text)
             }));
             all.extend(shared.is_full().then(|| {
-                let text = format!(
-                    "namespace {name} is full at {limit} bytes, and refuses writes; delete values, \
-                     or raise the limit (--replicated-limit) on every replica"
-                );
-                Problem { code: "replica_full", peer: None, text }
+                let message =
+                    format!("namespace {name} is full at {limit} bytes, and refuses writes");
+                let remedy =
+                    "delete values, or raise the limit (--replicated-limit) on every replica";
+                Finding::new("replica_full", Severity::Critical, message, remedy)
             }));
             all.extend(shared.storage.pruned_clocks.has_seen_full_clock().then(|| {
-                let text = format!(
+                let message = format!(
                     "namespace {name} prunes vector clocks at {CLOCK_ENTRIES_MAX} writers, \
-                     so a replaced write can return as a sibling after replicas are lost; write \
-                     each key from fewer processes"
+                     so a replaced write can return as a sibling after replicas are lost"
                 );
-                Problem { code: "replica_writers", peer: None, text }
+                let remedy = "write each key from fewer processes";
+                Finding::new("replica_writers", Severity::Info, message, remedy)
             }));
             all
         };
-        let (all, refusal) = (self.all(), self.registry.refusal.load_full());
-        // Waiting for `min-members` is part of starting, and has its own readiness gate.
-        let refusal = refusal.filter(|reason| reason.starts_with(SHUT_OUT) && !all.is_empty());
-        let refusal =
-            refusal.map(|it| Problem { code: "isolated", peer: None, text: it.to_string() });
+        let all = self.all();
+        let refusal = match self.registry.refusal.load().as_deref() {
+            Some(Unadmitted::ShutOut(finding)) if !all.is_empty() => Some(finding.clone()),
+            _ => None,
+        };
         all.into_iter().flat_map(findings).chain(refusal).collect()
     }
 
     /// Describes the replicas that refuse calls until they have copied the values of the others.
-    pub(crate) fn copying(&self) -> Option<String> {
+    pub(crate) fn copying(&self) -> Option<Finding> {
         let is_copying = |shared: &Arc<ReplicaShared>| {
             matches!(
                 *shared.sync_state.borrow(),
@@ -475,10 +459,11 @@ impl ReplicaTable {
             0 => String::new(),
             count => format!(", like {count} more"),
         };
-        Some(format!(
-            "namespace {} refuses calls until it is synchronised{others}; wait for the copy, and \
-             if its size does not grow, run `weft doctor`",
-            first.name
+        Some(Finding::new(
+            "replica_copying",
+            Severity::Warning,
+            format!("namespace {} refuses calls until it is synchronised{others}", first.name),
+            "wait for the copy, and if its size does not grow, run `weft doctor`",
         ))
     }
 

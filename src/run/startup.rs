@@ -174,12 +174,13 @@ fn open_sockets(
     let buffers = port.buffers();
     if buffers.recv_granted < buffers.recv_requested {
         let (requested, granted) = (buffers.recv_requested, buffers.recv_granted);
-        let warning = format!(
-            "the socket receive buffer is {granted} bytes, less than the {requested} requested: large \
-                 bursts will be dropped and need repair; on Linux, raise net.core.rmem_max, and on \
-                 macOS, kern.ipc.maxsockbuf"
+        let message = format!(
+            "the socket receive buffer is {granted} bytes, less than the {requested} requested: \
+             large bursts will be dropped and need repair"
         );
-        findings.push(Finding::from_warning("socket_buffer", Severity::Info, &warning));
+        let remedy = "on Linux, raise net.core.rmem_max, and on macOS, kern.ipc.maxsockbuf";
+        let warning = Finding::new("socket_buffer", Severity::Info, message, remedy);
+        findings.push(warning.clone());
         log::info!("{warning}");
     }
     Ok((Sockets::new(port, multicast), addr))

@@ -127,7 +127,7 @@ impl Diagnostics {
         self.shut_out = if !is_alone {
             None
         } else if has_response {
-            Some(explain_isolation(node, now, attachment, refusal))
+            Some(explain_isolation(node, now, attachment, refusal).to_string())
         } else {
             let by_seed = rejections.iter().find(|(from, _)| self.seeds.contains(from));
             by_seed.map(|(_, finding)| finding.to_string())
@@ -140,8 +140,8 @@ impl Diagnostics {
         let mut findings = Vec::new();
         if is_alone && timed_out && (has_response || is_unadmitted || !self.seeds.is_empty()) {
             let severity = if self.is_first { Severity::Warning } else { Severity::Critical };
-            let warning = explain_isolation(node, now, attachment, refusal);
-            findings.push(Finding::from_warning("isolated", severity, &warning));
+            findings
+                .push(Finding { severity, ..explain_isolation(node, now, attachment, refusal) });
         }
         if let Attachment::Udp { bound, has_local_multicast: true, .. } = attachment
             && !bound.ip().is_loopback()
@@ -192,17 +192,19 @@ fn explain_isolation(
     now: Now,
     attachment: Attachment,
     refusal: Option<&Answered>,
-) -> String {
+) -> Finding {
     let Attachment::Udp { bound, is_local_ip, .. } = attachment else {
-        return "other peers use the broker but have not admitted this one; check that all have the \
-                same key, and that a round trip through the broker takes under a second"
-            .to_owned();
+        return isolated(
+            "other peers use the broker but have not admitted this one",
+            "check that all have the same key, and that a round trip through the broker takes \
+             under a second",
+        );
     };
     let own = node.config().addr;
     if !bound.ip().is_unspecified() && !is_local_ip(bound.ip()) {
-        return format!(
-            "this peer is bound to {bound}, which no local interface has any more; restart it, and \
-             set `bind` to 0.0.0.0 or [::] if the host's addresses can change"
+        return isolated(
+            format!("this peer is bound to {bound}, which no local interface has any more"),
+            "restart it, and set `bind` to 0.0.0.0 or [::] if the host's addresses can change",
         );
     }
     let Some(Answered { by, from, to, .. }) = refusal else {
@@ -215,26 +217,41 @@ fn explain_isolation(
                  peer addresses as seeds, or a DNS name that lists them all"
             )
         });
-        return format!(
-            "no seed answers; check that the seeds are running, their addresses are correct and no \
-             firewall blocks UDP; a different key or cluster name shows in their warnings{loop_hint}"
+        return isolated(
+            "no seed answers",
+            format!(
+                "check that the seeds are running, their addresses are correct and no firewall \
+                 blocks UDP; a different key or cluster name shows in their warnings{loop_hint}"
+            ),
         );
     };
     if *to != own {
-        return format!(
-            "{} responds and sees this peer at {to}, but cannot reach its advertised address \
-             {own}; set `advertise` to an address and port that other peers can reach",
-            by.name
+        return isolated(
+            format!(
+                "{} responds and sees this peer at {to}, but cannot reach its advertised address \
+                 {own}",
+                by.name
+            ),
+            "set `advertise` to an address and port that other peers can reach",
         );
     }
     if *from != by.addr {
-        return format!(
-            "{} responds from {from} but not at its advertised address {}; correct its `advertise` \
-             setting",
-            by.name, by.addr
+        return isolated(
+            format!(
+                "{} responds from {from} but not at its advertised address {}",
+                by.name, by.addr
+            ),
+            "correct its `advertise` setting",
         );
     }
-    format!("{} responds at {from} but does not admit this peer; see its warnings", by.name)
+    isolated(
+        format!("{} responds at {from} but does not admit this peer", by.name),
+        "see its warnings",
+    )
+}
+
+fn isolated(message: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    Finding::new("isolated", Severity::Critical, message, remedy)
 }
 
 /// Returns the source of recent packets that were rejected before parsing, with a finding for each
@@ -343,6 +360,6 @@ mod tests {
 
         let bound = SocketAddr::from(([0, 0, 0, 0], balancer.port()));
         let itself = Attachment::Udp { bound, has_local_multicast: false, is_local_ip: |_| true };
-        assert!(!explain_isolation(&node, at(20), itself, None).contains(text));
+        assert!(!explain_isolation(&node, at(20), itself, None).to_string().contains(text));
     }
 }

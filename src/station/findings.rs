@@ -1,9 +1,10 @@
 //! Collects the findings that the event loop can observe.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use weft_proto::id::{PeerId, PeerName};
+use weft_proto::id::PeerId;
 use weft_proto::limits::{LISTED_MAX, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
 use weft_proto::member::{Identity, MemberState};
 use weft_proto::spread::PathFault;
@@ -26,10 +27,6 @@ const UNREACHABLE_MAX: usize = 32;
 /// The number of peers that one informational code is reported for, or one warning names.
 const LISTED_PEERS_MAX: usize = 4;
 
-/// A little less than the hour for which the member list has a down peer. A stream of a peer that is
-/// absent for less, and not listed, may have arrived before the news of its origin.
-const LONG_ABSENCE: Duration = Duration::from_secs(55 * 60);
-
 /// How long an early retirement or a reused name is reported.
 const EVENT_TTL: Duration = Duration::from_secs(60 * 60);
 
@@ -40,6 +37,7 @@ impl Station {
         &self,
         now: Now,
         members: &[Member],
+        absent: &BTreeMap<PeerId, String>,
         surroundings: &dyn Surroundings,
     ) -> Vec<Finding> {
         let node = &self.peer.node;
@@ -51,9 +49,7 @@ impl Station {
         findings.extend(seeds.map(|warning| Finding::from_warning("seed", Info, warning)));
         findings.extend(self.diagnostics.findings().cloned());
         let conflict = self.name_conflict.iter().filter(|(_, at)| now.at < *at + NAME_CONFLICT_TTL);
-        findings.extend(
-            conflict.map(|(warning, _)| Finding::from_warning("duplicate_name", Warning, warning)),
-        );
+        findings.extend(conflict.map(|(finding, _)| finding.clone()));
         findings.extend(node.quarantined(now).map(|peer| {
             let name = self.name_of(peer);
             let message = format!(
@@ -87,8 +83,8 @@ impl Station {
                 "check the network between the two peers, and whether either is overloaded";
             Finding::new("packet_loss", Info, message, remedy).about(name)
         }));
-        findings
-            .extend(self.unreachable_members().chain(self.long_absent(now)).take(UNREACHABLE_MAX));
+        let down = absent.values().map(|name| member_down(name));
+        findings.extend(self.suspect_members().chain(down).take(UNREACHABLE_MAX));
         findings.extend(node.cut_links().take(UNREACHABLE_MAX).map(|peer| self.link_cut(peer)));
         findings.extend(self.reused_names(now));
         findings.extend(other_detector(members));
@@ -166,32 +162,12 @@ impl Station {
         ))
     }
 
-    /// Reports members that are suspect, or are down and have not been forgotten.
-    fn unreachable_members(&self) -> impl Iterator<Item = Finding> {
-        let node = &self.peer.node;
-        node.members().filter_map(|(identity, state)| {
-            let name = identity.name.as_str();
-            match state {
-                MemberState::Suspect => {
-                    let (message, remedy) =
-                        (format!("{name} is suspect"), "check its load and the network to it");
-                    Some(Finding::new("member_suspect", Warning, message, remedy).about(name))
-                }
-                MemberState::Down if node.may_publish(identity.origin()) => Some(member_down(name)),
-                _ => None,
-            }
-        })
-    }
-
-    /// Reports the peers that the horizon still misses after they have left the member list. Their
-    /// names survive only in the previous findings.
-    fn long_absent(&self, now: Now) -> impl Iterator<Item = Finding> {
-        let previous = self.shared.view.load_full();
-        let absent = self.peer.node.absent_strangers(now);
-        absent.filter(|&(_, absence)| absence >= LONG_ABSENCE).map(move |(peer, _)| {
-            let mut names = previous.status.findings.iter().filter_map(|it| it.peer.as_deref());
-            let name = names.find(|name| PeerName::new(name).is_ok_and(|name| name.id() == peer));
-            member_down(name.unwrap_or(&peer.to_string()))
+    fn suspect_members(&self) -> impl Iterator<Item = Finding> {
+        let suspects = self.peer.node.members().filter(|(_, state)| *state == MemberState::Suspect);
+        suspects.map(|(Identity { name, .. }, _)| {
+            let (message, remedy) =
+                (format!("{name} is suspect"), "check its load and the network to it");
+            Finding::new("member_suspect", Warning, message, remedy).about(name.as_str())
         })
     }
 

@@ -39,7 +39,7 @@ use self::watchers::Watchers;
 use crate::log;
 use crate::peer::{Driver, Peer};
 use crate::seeds::{SeedSpec, Seeds};
-use crate::view::{BrokerStatus, Finding, Metrics, SocketStatus};
+use crate::view::{BrokerStatus, Finding, Metrics, Severity, SocketStatus};
 
 /// Interval between views while the state is changing and the view is being read.
 const VIEW_INTERVAL: Duration = Duration::from_millis(50);
@@ -102,7 +102,7 @@ pub(crate) struct Station {
     pub(crate) new_seeds: Option<Vec<SeedSpec>>,
     pub(crate) startup_findings: Vec<Finding>,
     /// The warning about another peer with this peer's name, and when it was last raised.
-    name_conflict: Option<(String, Instant)>,
+    name_conflict: Option<(Finding, Instant)>,
     /// The latest processes whose names were taken over although they may be running, and when.
     displaced: Vec<(Identity, Instant)>,
     diagnostics: Diagnostics,
@@ -390,10 +390,14 @@ impl Station {
             }
             MemberEvent::NameConflict { other } => {
                 let (own, other_name) = (&self.peer.node.config().name, &other.name);
-                let warning = format!(
-                    "another live peer at {} has this peer's name {other_name}; give each peer a \
-                     unique name",
-                    other.addr
+                let warning = Finding::new(
+                    "duplicate_name",
+                    Severity::Warning,
+                    format!(
+                        "another live peer at {} has this peer's name {other_name}",
+                        other.addr
+                    ),
+                    "give each peer a unique name",
                 );
                 if own == other_name {
                     self.name_conflict = Some((warning.clone(), time.at));

@@ -1,6 +1,7 @@
 //! Builds the member, status and metrics snapshots that `Mesh` and the admin API expose.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use weft_proto::horizon::Policy;
 use weft_proto::id::{Origin, PeerId};
@@ -20,6 +21,10 @@ use crate::view::{
 /// with the highest heads are kept.
 const STREAMS_LISTED_MAX: usize = 1_024;
 
+/// A little less than the hour for which the member list has a down peer. A stream of a peer that is
+/// absent for less, and not listed, may have arrived before the news of its origin.
+const LONG_ABSENCE: Duration = Duration::from_secs(55 * 60);
+
 impl Station {
     pub(super) fn build_view(&self, now: Now, surroundings: &dyn Surroundings) -> View {
         let members: Vec<Member> = self
@@ -28,15 +33,30 @@ impl Station {
             .members()
             .map(|(identity, state)| self.member(identity, state, surroundings))
             .collect();
-        let (status, metrics) =
-            (self.status(now, &members, surroundings), self.metrics(surroundings));
+        let (absent, metrics) = (self.absent_members(now), self.metrics(surroundings));
+        let findings = self.findings(now, &members, &absent, surroundings);
+        let status = Status { findings, ..self.status(now, &members, surroundings) };
         let actor = |origin: Origin| mix(origin.peer.0 ^ mix(origin.boot.0));
         let streams = self.peer.node.streams();
         let vector_clock = streams.map(|stream| (actor(stream.origin), stream.applied.0)).collect();
         let (built_at, horizon) =
             (self.shared.registry.runtime.monotonic_nanos(), self.horizon_status());
         let paths = self.paths(now, status.multicast.is_some(), metrics.kernel_drops, built_at);
-        View { built_at, status, metrics, members, horizon, vector_clock, paths }
+        View { built_at, status, metrics, members, absent, horizon, vector_clock, paths }
+    }
+
+    /// Returns the down peers that the horizon still misses. Each view passes their names on to the
+    /// next, because the member list drops them first.
+    fn absent_members(&self, now: Now) -> BTreeMap<PeerId, String> {
+        let (node, previous) = (&self.peer.node, self.shared.view.load());
+        let listed = node.members().filter(|(identity, state)| {
+            *state == State::Down && node.may_publish(identity.origin())
+        });
+        let unlisted = node.absent_strangers(now).filter_map(|(peer, absence)| {
+            let name = previous.absent.get(&peer).cloned();
+            Some((peer, name.or_else(|| (absence >= LONG_ABSENCE).then(|| peer.to_string()))?))
+        });
+        listed.map(|(it, _)| (it.peer(), it.name.to_string())).chain(unlisted).collect()
     }
 
     /// Returns the name of `peer`, which may be an earlier generation of this peer, or its ID if
@@ -126,7 +146,6 @@ impl Station {
                 .keys()
                 .map(ToString::to_string)
                 .collect(),
-            findings: self.findings(now, members, surroundings),
             // `Mesh::status` sets `running` and `warnings`.
             ..Status::default()
         }

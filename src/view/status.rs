@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use weft_proto::clock::vector::VectorClock;
+use weft_proto::id::PeerId;
 use weft_proto::key::KeyId;
 use weft_proto::wire::seal::Suite;
 
@@ -19,6 +20,8 @@ pub(crate) struct View {
     /// When the snapshot was built, on the clock of [`monotonic_nanos`](crate::monotonic_nanos).
     pub(crate) built_at: u64,
     pub(crate) members: Vec<Member>,
+    /// The names of the peers that are down and not forgotten, even if `members` no longer has them.
+    pub(crate) absent: BTreeMap<PeerId, String>,
     pub(crate) status: Status,
     pub(crate) metrics: Metrics,
     pub(crate) horizon: HorizonStatus,

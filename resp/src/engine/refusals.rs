@@ -56,14 +56,14 @@ impl Engine {
     /// Returns the finding if clients get this refusal now, from this agent or from its leader.
     fn diagnose(&self, refusal: Refusal) -> Option<Finding> {
         let (config, is_serving) = (&self.config, self.progress.is_serving());
-        let (code, text) = match refusal {
+        Some(match refusal {
             Refusal::Loading => {
                 (!is_serving).then_some(())?;
                 // The mesh reports the causes that waiting does not resolve as critical.
                 let cause = self.progress.refusal.as_deref();
                 let cause = cause.unwrap_or("the databases are being loaded; wait for the copy");
                 let text = format!("Redis commands get -LOADING: {cause}");
-                return Some(Finding::from_warning("redis_loading", Warning, &text));
+                Finding::from_warning("redis_loading", Warning, &text)
             }
             Refusal::Full => {
                 let (max, policy) = memory_limit(&self.keyspace, config)?;
@@ -74,32 +74,40 @@ impl Engine {
                         shared if shared == policy => policy.to_string(),
                         shared => format!("{shared} of another region"),
                     };
-                let text = format!(
-                    "Redis writes get -OOM: the databases are full at {max} bytes, and the policy \
-                     {policy} can evict nothing; delete keys, raise --resp-maxmemory or change \
-                     --resp-maxmemory-policy"
-                );
-                ("redis_full", text)
+                Finding::new(
+                    "redis_full",
+                    Critical,
+                    format!(
+                        "Redis writes get -OOM: the databases are full at {max} bytes, and the \
+                         policy {policy} can evict nothing"
+                    ),
+                    "delete keys, raise --resp-maxmemory or change --resp-maxmemory-policy",
+                )
             }
             Refusal::NoReplicas => {
                 let wanted = self.leader_config().min_replicas_to_write;
                 (is_serving && self.lacks_replicas(wanted)).then_some(())?;
-                let text = format!(
-                    "Redis writes get -NOREPLICAS: they need {} more than the leader; start or \
-                     reconnect agents, or lower --resp-min-replicas",
-                    match wanted {
-                        1 => "one agent".to_owned(),
-                        count => format!("{count} agents"),
-                    }
-                );
-                ("redis_no_replicas", text)
+                Finding::new(
+                    "redis_no_replicas",
+                    Critical,
+                    format!(
+                        "Redis writes get -NOREPLICAS: they need {} more than the leader",
+                        match wanted {
+                            1 => "one agent".to_owned(),
+                            count => format!("{count} agents"),
+                        }
+                    ),
+                    "start or reconnect agents, or lower --resp-min-replicas",
+                )
             }
             Refusal::Stale => {
                 (is_serving && self.progress.is_stale).then_some(())?;
-                let text = "Redis reads get -STALE: this agent may lag by more than \
-                            --resp-max-staleness; restore or forget the peers that it waits for, \
-                            or raise the bound";
-                ("redis_stale", text.to_owned())
+                Finding::new(
+                    "redis_stale",
+                    Critical,
+                    "Redis reads get -STALE: this agent may lag by more than --resp-max-staleness",
+                    "restore or forget the peers that it waits for, or raise the bound",
+                )
             }
             Refusal::NoLeader => {
                 let is_cut_off = |leader| !self.election.is_reachable(leader);
@@ -108,38 +116,49 @@ impl Engine {
                 let keeps_timing_out =
                     self.refusals.unanswered.is_some_and(|(first, last)| last >= first + LAPSE_MAX);
                 (is_serving && (has_none || keeps_timing_out)).then_some(())?;
-                let text = "Redis writes fail: no leader answers this agent; check the links with \
-                            `weft doctor`, and the leader's load and scripts";
-                ("redis_no_leader", text.to_owned())
+                Finding::new(
+                    "redis_no_leader",
+                    Critical,
+                    "Redis writes fail: no leader answers this agent",
+                    "check the links with `weft doctor`, and the leader's load and scripts",
+                )
             }
             Refusal::NoGroup => {
                 let is_needed = (0..DATABASES).any(|db| self.modes.is_own(db));
                 (is_needed && self.host.lacks_strong_leader()).then_some(())?;
-                let text = "commands on strong Redis databases fail: no voter leads; start voters \
-                            with --voters and --strong-dir, and see `weft strong status`";
-                ("redis_no_voters", text.to_owned())
+                Finding::new(
+                    "redis_no_voters",
+                    Critical,
+                    "commands on strong Redis databases fail: no voter leads",
+                    "start voters with --voters and --strong-dir, and see `weft strong status`",
+                )
             }
             Refusal::Mismatch => {
                 let foreign = self.agreement.foreign_databases(self.election.followed());
                 let differs = |db| config.strong_databases[db] != self.modes.is_own(db);
                 let db = (0..DATABASES).find(|&db| foreign.contains(db) || differs(db))?;
                 let setting = if differs(db) { "strong-databases" } else { "database" };
-                let text = format!(
-                    "commands on Redis database {db} fail: other agents store it elsewhere; give \
-                     all agents the same --resp-{setting}"
-                );
-                ("redis_database_refused", text)
+                Finding::new(
+                    "redis_database_refused",
+                    Critical,
+                    format!(
+                        "commands on Redis database {db} fail: other agents store it elsewhere"
+                    ),
+                    format!("give all agents the same --resp-{setting}"),
+                )
             }
             Refusal::TooManyClients => {
                 self.has_max_clients().then_some(())?;
-                let text = format!(
-                    "new Redis connections are refused at the limit of {}; close some, or raise \
-                     --resp-max-clients and the limit on open files",
-                    config.max_clients
-                );
-                ("redis_max_clients", text)
+                Finding::new(
+                    "redis_max_clients",
+                    Critical,
+                    format!(
+                        "new Redis connections are refused at the limit of {}",
+                        config.max_clients
+                    ),
+                    "close some, or raise --resp-max-clients and the limit on open files",
+                )
             }
-        };
-        Some(Finding::from_warning(code, Critical, &text))
+        })
     }
 }

@@ -157,8 +157,7 @@ impl Inner {
         });
         let mut members = self.importer.registry.unmet_members().clone();
         // The horizon waits for a down member for longer than the member list has it.
-        let down = view.status.findings.iter().filter(|finding| finding.code == "member_down");
-        members.extend(down.filter_map(|finding| Some((finding.peer.clone()?, 0))));
+        members.extend(view.absent.values().map(|name| (name.clone(), 0)));
         members.extend(may_publish.map(|(member, _)| (member.name.clone(), member.boot)));
         Contents {
             checkpoints: checkpoints.filter(|(_, text)| !text.is_empty()).collect(),

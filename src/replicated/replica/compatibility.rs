@@ -14,9 +14,9 @@ use weft_proto::time::Instant;
 
 use super::{Replica, Role};
 use crate::bugs::Bug;
+use crate::finding::{Finding, Severity};
 use crate::log;
 use crate::replicated::lifecycle::{Event, Failure};
-use crate::replicated::namespace::Problem;
 use crate::replicated::residency::Residency;
 
 /// Another replica's schema, which differs from this one's.
@@ -170,11 +170,7 @@ impl Replica {
                 let message = format!("namespace {name} is {ours:?} here but {schema:?} on {peer}");
                 let remedy =
                     "open it with the same codec, merge function and regions on every peer";
-                Problem {
-                    code: "schema_mismatch",
-                    peer: Some(peer.clone()),
-                    text: format!("{message}; {remedy}"),
-                }
+                Finding::new("schema_mismatch", Severity::Warning, message, remedy).about(peer)
             });
         let sealed = self.shared.is_sealed.load(Relaxed).then(|| {
             let message = format!(
@@ -182,8 +178,7 @@ impl Replica {
                  peer neither stores its values nor sends any to other regions"
             );
             let remedy = "give all replicas the same regions, and restart this peer";
-            let text = format!("{message}; {remedy}");
-            Problem { code: "regions_mismatch", peer: None, text }
+            Finding::new("regions_mismatch", Severity::Critical, message, remedy)
         });
         let higher = self.members.values().filter_map(|member| {
             let (peer, theirs, ours) =
@@ -192,11 +187,11 @@ impl Replica {
                 "namespace {name} is limited to {ours} bytes here but {theirs} on {peer}, whose \
                  writes can overfill this replica"
             );
-            let text = format!("{message}; give all replicas the same --replicated-limit");
-            Some(Problem { code: "settings_mismatch", peer: Some(peer.clone()), text })
+            let remedy = "give all replicas the same --replicated-limit";
+            Some(Finding::new("settings_mismatch", Severity::Warning, message, remedy).about(peer))
         });
         let doubtful = self.members.values().find_map(|member| member.doubt_warning.clone());
-        let limits = self.pruning.findings(name.as_str()).chain(doubtful.map(Problem::doubtful));
+        let limits = self.pruning.findings(name.as_str()).chain(doubtful);
         *self.shared.findings.lock().unwrap_or_else(PoisonError::into_inner) =
             sealed.into_iter().chain(mismatches).chain(higher.take(1)).chain(limits).collect();
     }

@@ -71,7 +71,7 @@ impl Replica {
             found.log_keys(name);
         }
         if let Some(member) = self.members.get_mut(&peer).filter(|it| it.doubtful != found) {
-            member.doubt_warning = found.warning(name, &name_of(node, peer));
+            member.doubt_warning = found.finding(name, &name_of(node, peer));
             member.doubtful = found;
             self.publish_findings();
         }

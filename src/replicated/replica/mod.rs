@@ -63,6 +63,7 @@ use super::spares::Spares;
 use super::unverified_file::UnverifiedFile;
 use super::write_time::{ORDINARY_VERSION_MIN, VERSION_SHIFT};
 use crate::bugs::{Bug, Bugs};
+use crate::finding::Finding;
 
 /// How far a caller's vector clock can advance a replica's versions: one day, which covers a wall
 /// clock in the wrong time zone. Without a limit, one invalid counter could exhaust the versions.
@@ -131,7 +132,7 @@ struct MemberState {
     accepts_patches: bool,
     /// What the last round with the member found, and the text of the finding for it.
     doubtful: Doubtful,
-    doubt_warning: Option<String>,
+    doubt_warning: Option<Finding>,
 }
 
 /// The latest write that has arrived from a member.

@@ -12,8 +12,8 @@ use weft_proto::time::{Instant, Now};
 
 use super::Replica;
 use crate::bugs::Bug;
+use crate::finding::{Finding, Severity};
 use crate::replicated::floor::{Floor, Retention};
-use crate::replicated::namespace::Problem;
 use crate::replicated::write_time::{ORDINARY_VERSION_MIN, VERSION_SHIFT};
 
 /// The number of sweeps within the retention age, which gives one every ten minutes.
@@ -61,39 +61,44 @@ impl Pruning {
         self.sweep.as_ref().map(|_| self.next_at)
     }
 
-    pub(super) fn findings(&self, name: &str) -> impl Iterator<Item = Problem> {
+    pub(super) fn findings(&self, name: &str) -> impl Iterator<Item = Finding> {
         let Reached { is_full, is_pruned_early, has_excess, has_many_shares } = self.reached;
         let findings = [
             (
                 is_full,
                 "replica_context_full",
+                Severity::Warning,
                 "is near the limit of its causal context, beyond which an outdated replica can \
-                 bring deleted values back; check that anti-entropy completes, and start outdated \
-                 replicas without their snapshots",
+                 bring deleted values back",
+                "check that anti-entropy completes, and start outdated replicas without their \
+                 snapshots",
             ),
             (
                 has_excess,
                 "replica_writers",
-                "remembers more departed writers than it can prune yet, which slows down joining; \
-                 write from fewer short-lived processes, and check the peers' wall clocks",
+                Severity::Info,
+                "remembers more departed writers than it can prune yet, which slows down joining",
+                "write from fewer short-lived processes, and check the peers' wall clocks",
             ),
             (
                 is_pruned_early && !has_excess,
                 "replica_writers",
+                Severity::Info,
                 "has so many departed writers that a replica's values can become doubtful after \
-                 an absence of less than a day; write from fewer short-lived processes",
+                 an absence of less than a day",
+                "write from fewer short-lived processes",
             ),
             (
                 has_many_shares,
                 "replica_shares",
+                Severity::Warning,
                 "has a value with the separate contributions of 1,024 or more processes, which \
-                 slows down its reads; give the peers stable names, and reset the value",
+                 slows down its reads",
+                "give the peers stable names, and reset the value",
             ),
         ];
-        findings.into_iter().filter(|it| it.0).map(move |(_, code, text)| Problem {
-            code,
-            peer: None,
-            text: format!("namespace {name} {text}"),
+        findings.into_iter().filter(|it| it.0).map(move |(_, code, severity, text, remedy)| {
+            Finding::new(code, severity, format!("namespace {name} {text}"), remedy)
         })
     }
 }

@@ -36,7 +36,7 @@ use super::replica::{Delivery, Replica};
 use crate::bugs::{Bug, Bugs};
 use crate::log;
 use crate::publish::{Change, Outgoing, WriteOutcome};
-use crate::registry::{Invalidation, Registry};
+use crate::registry::{Invalidation, Registry, Unadmitted};
 
 /// A write that is published but has no sequence number yet.
 struct InFlightWrite {
@@ -107,7 +107,7 @@ pub(crate) struct ReplicaService {
     table: Arc<ReplicaTable>,
     pub(crate) admission: Admission,
     /// Why this peer may not serve, as last published in the registry.
-    refusal: Option<String>,
+    refusal: Option<Unadmitted>,
     /// The table's change count when the event loop last read it.
     last_change_count: u64,
     replicas: BTreeMap<Namespace, Replica>,

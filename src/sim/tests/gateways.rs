@@ -194,3 +194,27 @@ fn paused_link_is_reported_until_it_resumes() {
         assert_eq!(format!("{:?}", us.health()).contains("weft link resume eu"), is_paused);
     }
 }
+
+#[test]
+fn audit_and_gateway_file_have_more_absent_members_than_the_findings() {
+    let mut world = World::new(Bug::GatewayForgets, false);
+    let (_, us) = world.start("us");
+    let names = Vec::from_iter((10..50).map(|number| format!("us-{number}")));
+    let peers = Vec::from_iter(names.iter().map(|name| world.start(name).0));
+    world.sim.run_for(3 * SECOND);
+    peers.into_iter().for_each(|peer| world.sim.crash(peer));
+    let _gateway = world.link(&us, &["eu"]);
+    // The member list keeps a down peer for an hour.
+    for (time, listed) in [(200, 41), (3_800, 1)] {
+        world.sim.run_for(time * SECOND);
+        assert_eq!(us.members().len(), listed);
+        let (inspector, options) = (us.inspector(), crate::inspect::AuditOptions::default());
+        let report = world.sim.block_on(inspector.audit(options, |_| {})).unwrap();
+        let file =
+            std::fs::read_to_string(world.directory.path().join("us/gateway.state")).unwrap();
+        for name in &names {
+            assert!(report.peers.iter().any(|(peer, _)| peer == name), "{name} is not audited");
+            assert!(file.contains(&format!("member {name} ")), "{name} is not saved");
+        }
+    }
+}

@@ -122,6 +122,25 @@ fn dead_peer_is_reported_after_it_has_left_the_member_list() {
 }
 
 #[test]
+fn wrong_clock_of_an_idle_peer_is_reported() {
+    let (mut sim, [.., c], mesh) = fleet(1, member);
+    let wrong = sim.mesh(c);
+    for (skew, is_behind, expected) in [
+        (20, true, Some(Severity::Info)),
+        (600, true, Some(Severity::Warning)),
+        (600, false, Some(Severity::Warning)),
+        (1, false, None),
+    ] {
+        sim.set_calendar_wrong(c, skew * SECOND, is_behind);
+        sim.run_for(61 * SECOND);
+        let found = finding(&mesh, "clock_skew");
+        let found = found.map(|it| (it.severity, it.peer, it.message.contains("behind")));
+        assert_eq!(found, expected.map(|it| (it, Some("c".to_owned()), is_behind)));
+        assert_eq!(finding(&wrong, "clock_skew").map(|it| it.severity), expected);
+    }
+}
+
+#[test]
 fn reused_name_is_reported_only_if_its_earlier_process_may_run() {
     let (mut sim, [_, b, _], mesh) = fleet(1, member);
     sim.crash(b);
