@@ -19,6 +19,7 @@ pub(crate) struct Reading {
     /// The Unix time, by that peer, at which this one's monotonic clock was zero.
     pub(crate) origin: Duration,
     pub(crate) undated: Option<u64>,
+    pub(crate) received_at: Duration,
 }
 
 pub(crate) struct Context {
@@ -87,7 +88,8 @@ impl Context {
 
     pub(crate) fn note_report(&mut self, from: Link, report: Report) {
         let origin = Duration::from_micros(report.wall_us).saturating_sub(self.now);
-        self.readings.insert(from, Reading { origin, undated: report.undated });
+        self.readings
+            .insert(from, Reading { origin, undated: report.undated, received_at: self.now });
         for (group, remaining) in report.holders {
             self.holders.extend(group, remaining, self.now);
         }

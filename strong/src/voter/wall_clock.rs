@@ -11,6 +11,11 @@ use crate::message::Link;
 
 /// Clocks agree if they differ by at most this, which includes the delay of their reports.
 const SPREAD_MAX: Duration = Duration::from_secs(1);
+/// Voters report every second, so an older reading is from a link that has failed.
+const READING_AGE_MAX: Duration = Duration::from_secs(3);
+/// Reports that waited in a queue look like slow clocks. This voter's clock counts as fast only if
+/// new reports keep saying so for this long.
+const OUTVOTED_AFTER: Duration = Duration::from_secs(10);
 /// The longest that a single voter looks for other clocks, if discovery does not end earlier.
 const DISCOVERY_MAX: Duration = Duration::from_secs(3);
 
@@ -21,6 +26,8 @@ pub(super) struct WallClock {
     earliest: Option<Duration>,
     /// The upper bound from the last majority.
     latest: Option<Duration>,
+    /// Since when this voter's clock has been ahead of the majority's.
+    ahead_since: Option<Duration>,
     /// Whether another clock has been read. From then on, this voter's own is not enough.
     has_company: bool,
     /// Whether a single voter may be about to meet other peers.
@@ -48,7 +55,10 @@ impl WallClock {
         let own = Duration::from_micros(cx.wall_us).saturating_sub(cx.now);
         let origin = |link| match link {
             Link::LOCAL => Some(own),
-            link => cx.readings.get(&link).map(|reading| reading.origin),
+            link => {
+                let reading = cx.readings.get(&link)?;
+                (cx.now < reading.received_at + READING_AGE_MAX).then_some(reading.origin)
+            }
         };
         let is_single = members.voters.len() == 1;
         let (mut origins, count) = if is_single {
@@ -68,11 +78,13 @@ impl WallClock {
         self.is_discovering = is_single && cx.is_discovering && uptime < DISCOVERY_MAX;
         let majorities = origins.iter().zip(origins.iter().skip(count / 2));
         let Some((&low, &high)) = majorities.min_by_key(|&(low, high)| high.abs_diff(*low)) else {
-            // A single voter keeps writing, and its clock may be corrected meanwhile.
-            self.latest = self.latest.map(|it| if is_single { it.max(own) } else { it });
+            (self.latest, self.ahead_since) = (self.latest.map(|it| it.max(own)), None);
             return;
         };
-        self.latest = Some(high);
+        let is_ahead = !is_single && own > high + SPREAD_MAX;
+        self.ahead_since = is_ahead.then(|| self.ahead_since.unwrap_or(cx.now));
+        let is_outvoted = self.ahead_since.is_some_and(|since| cx.now >= since + OUTVOTED_AFTER);
+        self.latest = Some(if is_outvoted { high } else { high.max(own) });
         if high.abs_diff(low) <= SPREAD_MAX && !self.is_discovering {
             self.earliest.get_or_insert(low);
         }

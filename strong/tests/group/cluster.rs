@@ -38,6 +38,10 @@ pub(crate) struct Cluster {
     pub(crate) apart: Vec<char>,
     /// The peers whose seeds have not answered.
     pub(crate) unseeded: Vec<char>,
+    /// The peers that do not run, while their messages queue.
+    pub(crate) frozen: Vec<char>,
+    /// The peers whose incoming messages are dropped.
+    pub(crate) deaf: Vec<char>,
     /// The seconds by which the wall clocks of peers are ahead.
     pub(crate) clock_errors_s: BTreeMap<char, i64>,
     /// Whether peers may log problems.
@@ -211,6 +215,9 @@ impl Cluster {
         let clocks = Vec::from_iter(self.peers.keys().map(|&name| self.clock(name)));
         let mut sent = Vec::new();
         for ((&name, peer), now) in self.peers.iter_mut().zip(clocks) {
+            if self.frozen.contains(&name) {
+                continue;
+            }
             let Peer { node, started_at, inbox, write } = peer;
             node.begin(now, now.at < *started_at + DISCOVERY);
             node.set_awaits_seeds(self.unseeded.contains(&name));
@@ -235,7 +242,7 @@ impl Cluster {
                 }
             }
         }
-        for (from, to, bytes) in sent {
+        for (from, to, bytes) in sent.into_iter().filter(|(_, to, _)| !self.deaf.contains(to)) {
             self.peers.entry(to).and_modify(|peer| peer.inbox.push((from, bytes)));
         }
     }

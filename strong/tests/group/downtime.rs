@@ -85,7 +85,7 @@ fn two_right_clocks_outvote_a_wrong_one() {
         for (before_s, after_s) in [(0, DAY_S), (0, -DAY_S), (DAY_S, 0), (-DAY_S, 0)] {
             let mut cluster = Cluster::new("abc");
             cluster.clock_errors_s.insert(wrong, before_s);
-            cluster.run_for(2 * SECOND);
+            cluster.run_for(12 * SECOND);
             let written_at = cluster.now;
             put(&mut cluster, "k", 2 * HOUR);
             stop_for(&mut cluster, "abc", HOUR);
@@ -94,6 +94,25 @@ fn two_right_clocks_outvote_a_wrong_one() {
             assert_expires_at(&mut cluster, key("k"), written_at + 2 * HOUR);
         }
     }
+}
+
+#[test]
+fn delayed_reports_are_not_taken_for_slow_clocks() {
+    let mut cluster = Cluster::new("abc");
+    let written_at = cluster.now;
+    put(&mut cluster, "k", 100 * SECOND);
+    let follower = if cluster.leader() == 'a' { 'b' } else { 'a' };
+    cluster.frozen.push(follower);
+    cluster.run_for(2 * SECOND);
+    cluster.deaf.push(follower);
+    cluster.run_for(20 * SECOND);
+    cluster.frozen.clear();
+    cluster.run_for(15 * SECOND);
+    cluster.kill(follower);
+    cluster.deaf.clear();
+    cluster.start(follower, "abc");
+    cluster.run_for(3 * SECOND);
+    assert_expires_at(&mut cluster, key("k"), written_at + 100 * SECOND);
 }
 
 #[test]
