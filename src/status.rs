@@ -19,6 +19,8 @@
 
 pub use weft_proto::time::Times;
 
+#[doc(hidden)]
+pub use crate::finding::code;
 pub use crate::region_traffic::RegionTraffic;
 pub use crate::types::Figure;
 pub use crate::view::{

@@ -1,5 +1,6 @@
 //! Findings: conditions that need an operator's attention, each with a stable code and a remedy.
 
+pub mod code;
 mod merge;
 mod refusals;
 

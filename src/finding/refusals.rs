@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::{Finding, Severity};
+use super::{Finding, Severity, code};
 
 /// A refusal is reported once it has lasted this long, which exceeds an election or a handover.
 pub const LASTING: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ impl Refusals {
         let lasts = |it: &Series| it.len >= SERIES_LEN_MIN && it.last_at >= it.first_at + LASTING;
         let describe = |(subject, series): (&String, &Series)| {
             let text = format!("{subject} keep failing: {}", series.error);
-            Finding::from_warning("requests_refused", Severity::Warning, &text)
+            Finding::from_warning(code::REQUESTS_REFUSED, Severity::Warning, &text)
         };
         self.current(now).iter().filter(|(_, series)| lasts(series)).map(describe).collect()
     }

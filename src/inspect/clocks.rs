@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::inspector::Inspector;
 use super::source::Source;
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Severity, code};
 
 /// A peer with a wrong clock notices at its first comparison, so they can be rare.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -55,5 +55,5 @@ fn judge(peer: &str, reading: Duration, before: Duration, after: Duration) -> Op
     let message = format!(
         "clock skew: the wall clock of {peer} is more than {amount} {direction} this peer's"
     );
-    Some(Finding::new("clock_skew", severity, message, "synchronise both with NTP").about(peer))
+    Some(Finding::new(code::CLOCK_SKEW, severity, message, "synchronise both with NTP").about(peer))
 }

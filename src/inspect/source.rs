@@ -10,6 +10,7 @@ use weft_cache::{BootTime, CacheStats};
 
 use super::recorder::{Recorder, SAMPLE_INTERVAL};
 use super::report::{Counters, Summary};
+use crate::finding::code;
 use crate::log;
 use crate::publish::Publisher;
 use crate::registry::Registry;
@@ -99,10 +100,10 @@ impl Source {
             findings
                 .extend(warnings.iter().map(|text| Finding::from_warning(code, severity, text)));
         };
-        add("gateway", Severity::Warning, &self.registry.gateway_warnings.load());
-        add("process", Severity::Warning, &self.registry.warnings());
-        add("process", Severity::Warning, log::warning().as_slice());
-        add("ignored_settings", Severity::Info, self.settings_warning.as_slice());
+        add(code::GATEWAY, Severity::Warning, &self.registry.gateway_warnings.load());
+        add(code::PROCESS, Severity::Warning, &self.registry.warnings());
+        add(code::PROCESS, Severity::Warning, log::warning().as_slice());
+        add(code::IGNORED_SETTINGS, Severity::Info, self.settings_warning.as_slice());
         let (strong, now) = (self.registry.strong_findings.load(), self.runtime().now());
         findings.extend(strong.iter().filter(|(due, _)| now >= *due).map(|(_, it)| it.clone()));
         // In a fork, the locks may be held forever.
@@ -128,12 +129,12 @@ impl Source {
     fn passing_refusals(&self) -> Vec<Finding> {
         let writes = self.shared.as_ref().and_then(|shared| shared.queue.write_refusal());
         let writes = writes.map(|it| {
-            Finding::from_warning("writes_exhausted", Severity::Critical, &it.to_string())
+            Finding::from_warning(code::WRITES_EXHAUSTED, Severity::Critical, &it.to_string())
         });
         let acks = self.registry.mailbox().reserve_ack_slot().is_none().then(|| {
             let message = "too many calls are waiting for acknowledgements";
             let remedy = "restore the peers that do not answer, or use shorter timeouts";
-            Finding::new("acks_exhausted", Severity::Warning, message, remedy)
+            Finding::new(code::ACKS_EXHAUSTED, Severity::Warning, message, remedy)
         });
         [writes, acks, self.replicas.copying()].into_iter().flatten().collect()
     }
@@ -159,7 +160,7 @@ impl Source {
                 problems.join(", ")
             );
             let remedy = "check the links with `weft regions`, or relax the health thresholds";
-            Finding::new("operations_failing", Severity::Critical, message, remedy)
+            Finding::new(code::OPERATIONS_FAILING, Severity::Critical, message, remedy)
         })
     }
 

@@ -12,6 +12,7 @@ use weft_proto::time::Times;
 use super::recorder::millis;
 use super::report::{CacheSummary, RoleSummary, Summary};
 use super::source::{Source, counters, is_internal};
+use crate::finding::code;
 use crate::view::{BrokerStatus, Finding, HorizonStatus, MemberState, Severity, View};
 
 /// Limits that keep a summary within a few dozen packets.
@@ -176,13 +177,13 @@ pub(super) fn stalled(horizon: &HorizonStatus, view: &View) -> Option<Finding> {
     let seconds = STALLED_AFTER.as_secs();
     let message =
         format!("the staleness bound has been waiting for {awaited} for more than {seconds} s");
-    Some(Finding::new("horizon_stalled", severity, message, remedy))
+    Some(Finding::new(code::HORIZON_STALLED, severity, message, remedy))
 }
 
 fn violations((namespace, stats): &(String, CacheStats)) -> Option<Finding> {
     (stats.violations > 0).then(|| {
         Finding::new(
-            "violations",
+            code::VIOLATIONS,
             Severity::Info,
             format!("consistency checks found {} wrong entries in {namespace}", stats.violations),
             "look for a write that does not invalidate its key",

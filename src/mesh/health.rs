@@ -1,6 +1,7 @@
 //! The health of a running peer. Unlike readiness, it follows the current state of the mesh.
 
 use super::Mesh;
+use crate::finding::code;
 use crate::view::{Finding, Health, HealthRules, InvalidHealthRules, Severity};
 
 /// A verdict with its reasons, returned by [`Mesh::health`].
@@ -43,7 +44,7 @@ impl Mesh {
         let shared = self.inner.running.as_ref().map(|running| &running.shared);
         if shared.is_some_and(|shared| shared.is_stopped() && !shared.has_failed()) {
             let (message, remedy) = ("this peer has left the mesh", "start a new peer to rejoin");
-            findings.insert(0, Finding::new("left", Severity::Critical, message, remedy));
+            findings.insert(0, Finding::new(code::LEFT, Severity::Critical, message, remedy));
         }
         HealthReport { status: Health::of(&findings), findings }
     }

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{Mesh, Status};
+use crate::finding::code;
 use crate::inspect::{Annotation, Inspector, Source};
 use crate::replicated::FIRST_PEER_LATCH;
 use crate::view::{Finding, Severity};
@@ -137,7 +138,7 @@ impl Readiness {
                 let severity =
                     if name == "caught-up" { Severity::Warning } else { Severity::Critical };
                 Finding::from_warning(
-                    "not_ready",
+                    code::NOT_READY,
                     severity,
                     &format!("this peer is not ready: {reason}"),
                 )

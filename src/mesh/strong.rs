@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use weft_strong::VoterConfig;
 
 use super::{Mesh, StartError};
+use crate::finding::code;
 use crate::inspect::RoleSummary;
 use crate::strong::{
     Client, Disk, Election, Lock, Metrics, OpenError, StrongBuilder, check_voters,
@@ -78,7 +79,7 @@ impl Mesh {
             summary.roles.push(RoleSummary::new("raft", voter.role.label(), figures));
             summary.findings.extend(voter.problem.map(|problem| {
                 let warning = format!("this peer's voter: {problem}");
-                Finding::from_warning("voter", Severity::Warning, &warning)
+                Finding::from_warning(code::VOTER, Severity::Warning, &warning)
             }));
         });
         self.inner.voter_annotation.get_or_init(|| annotation);

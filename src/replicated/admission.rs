@@ -11,7 +11,7 @@ use std::time::Duration;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Severity, code};
 use crate::registry::Unadmitted;
 
 /// How long after its start a peer without seeds waits for peers that have it as their seed. They
@@ -69,7 +69,7 @@ impl Admission {
             self.is_expected |= uptime <= GREETING_WAIT && node.refused_key(now).is_some();
             if let Some((cause, remedy)) = self.exclusion(node, now) {
                 let message = format!("this peer cannot join its mesh: {cause}");
-                let finding = Finding::new("isolated", Severity::Critical, message, remedy);
+                let finding = Finding::new(code::ISOLATED, Severity::Critical, message, remedy);
                 return Some(Unadmitted::ShutOut(finding));
             }
             self.is_settled = uptime > FIRST_PEER_LATCH && self.answered_since.is_none();

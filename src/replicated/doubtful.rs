@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::causal_context::CausalContext;
 use super::entry::Entry;
 use super::storage::Storage;
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Severity, code};
 use crate::log;
 
 /// The most keys that one warning lists. The next ones follow once those are resolved.
@@ -90,7 +90,7 @@ impl Doubtful {
              may have deleted them long ago"
         );
         let remedy = format!("write or delete them again on {holder}, whose log lists the keys");
-        Some(Finding::new("replica_doubtful", Severity::Warning, message, remedy))
+        Some(Finding::new(code::REPLICA_DOUBTFUL, Severity::Warning, message, remedy))
     }
 }
 

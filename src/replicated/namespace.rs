@@ -23,7 +23,7 @@ use super::residency::Residency;
 use super::restored_deadlines::RestoredDeadlines;
 use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Severity, code};
 use crate::registry::{Registry, Unadmitted};
 use crate::snapshot::SavedFile;
 
@@ -418,14 +418,14 @@ impl ReplicaTable {
             let (name, limit) = (&shared.name, shared.limit);
             all.extend(shared.refusal().map(|reason| {
                 let text = format!("namespace {name} is unavailable: {reason}");
-                Finding::from_warning("replica_unavailable", Severity::Critical, &text)
+                Finding::from_warning(code::REPLICA_UNAVAILABLE, Severity::Critical, &text)
             }));
             all.extend(shared.is_full().then(|| {
                 let message =
                     format!("namespace {name} is full at {limit} bytes, and refuses writes");
                 let remedy =
                     "delete values, or raise the limit (--replicated-limit) on every replica";
-                Finding::new("replica_full", Severity::Critical, message, remedy)
+                Finding::new(code::REPLICA_FULL, Severity::Critical, message, remedy)
             }));
             all.extend(shared.storage.pruned_clocks.has_seen_full_clock().then(|| {
                 let message = format!(
@@ -433,7 +433,7 @@ impl ReplicaTable {
                      so a replaced write can return as a sibling after replicas are lost"
                 );
                 let remedy = "write each key from fewer processes";
-                Finding::new("replica_writers", Severity::Info, message, remedy)
+                Finding::new(code::REPLICA_WRITERS, Severity::Info, message, remedy)
             }));
             all
         };
@@ -460,7 +460,7 @@ impl ReplicaTable {
             count => format!(", like {count} more"),
         };
         Some(Finding::new(
-            "replica_copying",
+            code::REPLICA_COPYING,
             Severity::Warning,
             format!("namespace {} refuses calls until it is synchronised{others}", first.name),
             "wait for the copy, and if its size does not grow, run `weft doctor`",

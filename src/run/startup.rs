@@ -20,6 +20,7 @@ use super::sockets::Sockets;
 use super::transport::Transport;
 use super::{Settings, StartError, now, random_bytes};
 use crate::directory::{Directory, DirectoryConfig};
+use crate::finding::code;
 use crate::log;
 use crate::net::{self, MulticastError, MulticastPort, PortOptions, UdpPort, Waker};
 use crate::replicated::ReplicaTable;
@@ -146,7 +147,7 @@ fn join_multicast(
         Err(error) => {
             let warning = format!("multicast is disabled, so discovery relies on seeds: {error}");
             let remedy = "correct the cause and restart, or turn multicast off";
-            findings.push(Finding::new("multicast", Severity::Info, warning.clone(), remedy));
+            findings.push(Finding::new(code::MULTICAST, Severity::Info, warning.clone(), remedy));
             log::warn!("{warning}");
             Ok(None)
         }
@@ -179,7 +180,7 @@ fn open_sockets(
              large bursts will be dropped and need repair"
         );
         let remedy = "on Linux, raise net.core.rmem_max, and on macOS, kern.ipc.maxsockbuf";
-        let warning = Finding::new("socket_buffer", Severity::Info, message, remedy);
+        let warning = Finding::new(code::SOCKET_BUFFER, Severity::Info, message, remedy);
         findings.push(warning.clone());
         log::info!("{warning}");
     }

@@ -12,6 +12,7 @@ use weft_proto::member::{Answered, MemberState, Unreached};
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
+use crate::finding::code;
 use crate::log;
 use crate::view::{Finding, Severity};
 
@@ -147,7 +148,7 @@ impl Diagnostics {
             && !bound.ip().is_loopback()
         {
             findings.push(Finding::new(
-                "multicast",
+                code::MULTICAST,
                 Severity::Info,
                 "multicast reaches no other host: the group is joined only on loopback",
                 "it will be joined on another interface as soon as a multicast-capable one is up",
@@ -159,7 +160,7 @@ impl Diagnostics {
                 who.name, who.addr
             );
             let remedy = "correct its `advertise` setting";
-            Finding::new("advertised_unreachable", Severity::Warning, message, remedy)
+            Finding::new(code::ADVERTISED_UNREACHABLE, Severity::Warning, message, remedy)
                 .about(who.name.as_str())
         }));
         findings.extend(rejections.into_iter().map(|(_, finding)| finding));
@@ -251,7 +252,7 @@ fn explain_isolation(
 }
 
 fn isolated(message: impl Into<String>, remedy: impl Into<String>) -> Finding {
-    Finding::new("isolated", Severity::Critical, message, remedy)
+    Finding::new(code::ISOLATED, Severity::Critical, message, remedy)
 }
 
 /// Returns the source of recent packets that were rejected before parsing, with a finding for each
@@ -263,17 +264,22 @@ fn rejections(node: &Node, now: Now) -> Vec<(SocketAddr, Finding)> {
     };
     let key = node.refused_key(now).map(|(from, key)| {
         let (reason, remedy) = describe_key_mismatch(key, node.keys().is_some());
-        refused("key_mismatch", from, &reason, remedy)
+        refused(code::KEY_MISMATCH, from, &reason, remedy)
     });
     let cluster = node.foreign_cluster(now).map(|from| {
         let own = &node.config().cluster;
         let reason = format!("they belong to another cluster; this peer's cluster is \"{own}\"");
-        refused("cluster_mismatch", from, &reason, "correct the sender's cluster name or its seeds")
+        refused(
+            code::CLUSTER_MISMATCH,
+            from,
+            &reason,
+            "correct the sender's cluster name or its seeds",
+        )
     });
     let version = node.other_version(now).map(|from| {
         let reason = "they use a protocol version that this peer does not support";
         let remedy = "all peers must run the same or adjacent versions of Weft";
-        refused("protocol_mismatch", from, reason, remedy)
+        refused(code::PROTOCOL_MISMATCH, from, reason, remedy)
     });
     key.into_iter().chain(cluster).chain(version).collect()
 }

@@ -11,6 +11,7 @@ use weft_proto::spread::PathFault;
 use weft_proto::time::Now;
 
 use super::{Station, Surroundings};
+use crate::finding::code;
 use crate::reserved::DETECTOR_KEY;
 use crate::seeds::Seeds;
 use crate::text::shell_word;
@@ -43,10 +44,11 @@ impl Station {
         let node = &self.peer.node;
         let mut findings = self.startup_findings.clone();
         let broker = surroundings.broker_status();
-        findings.extend(broker.and_then(|status| status.finding("broker_disconnected", Critical)));
+        findings
+            .extend(broker.and_then(|status| status.finding(code::BROKER_DISCONNECTED, Critical)));
         findings.extend(self.rename_finding(members));
         let seeds = self.seeds.warnings.iter();
-        findings.extend(seeds.map(|warning| Finding::from_warning("seed", Info, warning)));
+        findings.extend(seeds.map(|warning| Finding::from_warning(code::SEED, Info, warning)));
         findings.extend(self.diagnostics.findings().cloned());
         let conflict = self.name_conflict.iter().filter(|(_, at)| now.at < *at + NAME_CONFLICT_TTL);
         findings.extend(conflict.map(|(finding, _)| finding.clone()));
@@ -56,7 +58,7 @@ impl Station {
                 "peer {name} is quarantined for sending impossible sequence numbers or malformed \
                  packets, so its reports about other peers are ignored"
             );
-            Finding::new("quarantined", Warning, message, "check its log and restart it")
+            Finding::new(code::QUARANTINED, Warning, message, "check its log and restart it")
                 .about(name)
         }));
         findings.extend(node.clocks_ahead(now).map(|peer| {
@@ -64,7 +66,8 @@ impl Station {
             let message = format!(
                 "clock skew: the wall clock of {name} is more than a minute ahead of this peer's"
             );
-            Finding::new("clock_skew", Warning, message, "synchronise both with NTP").about(name)
+            Finding::new(code::CLOCK_SKEW, Warning, message, "synchronise both with NTP")
+                .about(name)
         }));
         findings.extend(node.path_faults().map(|(peer, fault)| self.path_finding(peer, fault)));
         findings.extend(node.narrow_senders().map(|peer| {
@@ -73,7 +76,7 @@ impl Station {
                 "packets of {PACKET_BYTES_SAFE} bytes from {name} do not arrive, so it sends \
                  records in less efficient packets of {PACKET_BYTES_LEAST} bytes"
             );
-            Finding::new("path_mtu", Info, message, CHECK_MTU).about(name)
+            Finding::new(code::PATH_MTU, Info, message, CHECK_MTU).about(name)
         }));
         findings.extend(node.lossy_members(now).take(LISTED_PEERS_MAX).map(|peer| {
             let name = self.name_of(peer);
@@ -81,7 +84,7 @@ impl Station {
                 format!("packet loss: about a tenth or more of the queries to {name} get no reply");
             let remedy =
                 "check the network between the two peers, and whether either is overloaded";
-            Finding::new("packet_loss", Info, message, remedy).about(name)
+            Finding::new(code::PACKET_LOSS, Info, message, remedy).about(name)
         }));
         let down = absent.values().map(|name| member_down(name));
         findings.extend(self.suspect_members().chain(down).take(UNREACHABLE_MAX));
@@ -120,7 +123,7 @@ impl Station {
             (_, false) => return None,
         };
         let message = format!("this peer {cause}, so it is a mesh of one");
-        Some(Finding::new("alone", Info, message, remedy))
+        Some(Finding::new(code::ALONE, Info, message, remedy))
     }
 
     /// Describes the members that this peer stopped waiting for while it joined, if any.
@@ -150,11 +153,13 @@ impl Station {
                  release; beyond {LISTED_MAX} processes, new peers get no horizon"
             );
             let remedy = "upgrade every peer";
-            return Some(Finding::new("retirement_blocked", Warning, message, remedy).about(name));
+            return Some(
+                Finding::new(code::RETIREMENT_BLOCKED, Warning, message, remedy).about(name),
+            );
         }
         view.overflowed_at.filter(|&at| now.at < at + EVENT_TTL)?;
         Some(Finding::new(
-            "departed_limit",
+            code::DEPARTED_LIMIT,
             Warning,
             "so many processes have ended without leaving that the oldest are presumed gone \
              before a day has passed",
@@ -167,7 +172,7 @@ impl Station {
         suspects.map(|(Identity { name, .. }, _)| {
             let (message, remedy) =
                 (format!("{name} is suspect"), "check its load and the network to it");
-            Finding::new("member_suspect", Warning, message, remedy).about(name.as_str())
+            Finding::new(code::MEMBER_SUSPECT, Warning, message, remedy).about(name.as_str())
         })
     }
 
@@ -190,7 +195,7 @@ impl Station {
                  another process took its name"
             );
             let remedy = "make sure that the earlier process has stopped";
-            Finding::new("name_reused", Info, message, remedy).about(name.as_str())
+            Finding::new(code::NAME_REUSED, Info, message, remedy).about(name.as_str())
         })
     }
 
@@ -201,7 +206,7 @@ impl Station {
         let has_name = |member: &&Member| member.name == configured && member.state.is_live();
         let other = members.iter().find(has_name).filter(|_| own.as_str() != configured)?;
         Some(Finding::new(
-            "duplicate_name",
+            code::DUPLICATE_NAME,
             Warning,
             format!("another live peer at {} has this peer's name {configured}", other.addr),
             format!("give each peer a unique name (this peer continues as {own})"),
@@ -216,7 +221,7 @@ impl Station {
         );
         let remedy = "allow traffic between the two in both directions (`weft doctor` shows which \
                       is blocked)";
-        Finding::new("link_cut", Warning, message, remedy).about(name)
+        Finding::new(code::LINK_CUT, Warning, message, remedy).about(name)
     }
 
     fn path_finding(&self, peer: PeerId, fault: PathFault) -> Finding {
@@ -244,7 +249,7 @@ impl Station {
                 ),
             ),
         };
-        Finding::new("path_mtu", severity, message, CHECK_MTU).about(name)
+        Finding::new(code::PATH_MTU, severity, message, CHECK_MTU).about(name)
     }
 }
 
@@ -254,7 +259,7 @@ fn member_down(name: &str) -> Finding {
         "restart it or restore the network; if it is gone for good, run `weft forget {separator}{}`",
         shell_word(name)
     );
-    Finding::new("member_down", Warning, format!("{name} is down"), remedy).about(name)
+    Finding::new(code::MEMBER_DOWN, Warning, format!("{name} is down"), remedy).about(name)
 }
 
 /// Reports one live member whose failure-detector profile differs. The mesh works with the fastest.
@@ -266,7 +271,7 @@ fn other_detector(members: &[Member]) -> Option<Finding> {
             let message = format!("failure-detector is {own} here but {other} on {name}");
             let remedy =
                 "give all peers the same --failure-detector, because the fastest one decides";
-            Some(Finding::new("settings_mismatch", Info, message, remedy).about(name))
+            Some(Finding::new(code::SETTINGS_MISMATCH, Info, message, remedy).about(name))
         },
     )
 }
@@ -274,7 +279,7 @@ fn other_detector(members: &[Member]) -> Option<Finding> {
 /// Returns the finding of a peer whose event loop has panicked.
 pub(crate) fn loop_failed() -> Finding {
     Finding::new(
-        "loop_failed",
+        code::LOOP_FAILED,
         Critical,
         "the mesh's event loop has failed: this peer caches nothing and rejects writes",
         "restart the process",

@@ -36,6 +36,7 @@ pub(crate) use self::handle::{Capacities, KeyCommand, Running, Shared, ShutdownG
 use self::keys::KeyChanges;
 use self::observer::{Observed, Observer};
 use self::watchers::Watchers;
+use crate::finding::code;
 use crate::log;
 use crate::peer::{Driver, Peer};
 use crate::seeds::{SeedSpec, Seeds};
@@ -391,7 +392,7 @@ impl Station {
             MemberEvent::NameConflict { other } => {
                 let (own, other_name) = (&self.peer.node.config().name, &other.name);
                 let warning = Finding::new(
-                    "duplicate_name",
+                    code::DUPLICATE_NAME,
                     Severity::Warning,
                     format!(
                         "another live peer at {} has this peer's name {other_name}",

@@ -4,6 +4,7 @@ use weft_proto::member::{Identity, MemberState};
 use weft_proto::time::Now;
 
 use super::Station;
+use crate::finding::code;
 use crate::view::{MemberPath, Paths};
 
 impl Station {
@@ -27,7 +28,7 @@ impl Station {
         };
         let previous = self.shared.view.load_full();
         let has_new_drops = kernel_drops > previous.metrics.kernel_drops;
-        let rejections = ["key_mismatch", "cluster_mismatch", "protocol_mismatch"]
+        let rejections = [code::KEY_MISMATCH, code::CLUSTER_MISMATCH, code::PROTOCOL_MISMATCH]
             .into_iter()
             .zip(node.rejections_continue(now));
         Paths {

@@ -104,3 +104,16 @@ pub(crate) fn check_injected_bugs(source: &Source) -> Vec<String> {
     let report = |line| format!("{}:{line}: inject a bug with a call into `bugs.rs`", source.path);
     (1..lines.len()).filter(is_violation).map(report).collect()
 }
+
+/// Forbids a literal as the code of a finding, outside tests.
+pub(crate) fn check_finding_codes(source: &Source) -> Vec<String> {
+    let has_literal = |reference: &&Reference| {
+        let [.., kind, function] = &reference.segments[..] else { return false };
+        let lines = source.text.lines().skip(reference.line - 1).take(2).map(str::trim);
+        kind == "Finding" && lines.collect::<String>().contains(&format!("Finding::{function}(\""))
+    };
+    let report = |it: &Reference| {
+        format!("{}:{}: declare the code in src/finding/code.rs", source.path, it.line)
+    };
+    source.references.iter().filter(has_literal).map(report).collect()
+}

@@ -483,6 +483,11 @@ fn lints_are_expected_rather_than_allowed() {
 }
 
 #[test]
+fn finding_codes_come_from_the_table() {
+    assert_none(SOURCES.iter().flat_map(conventions::check_finding_codes));
+}
+
+#[test]
 fn crate_root_is_not_glob_imported() {
     assert_none(SOURCES.iter().flat_map(conventions::check_root_globs));
 }

@@ -152,6 +152,13 @@ fn inner_allow_is_rejected() {
 }
 
 #[test]
+fn literal_finding_code_is_rejected() {
+    let check = |code| conventions::check_finding_codes(&file("src/x.rs", code));
+    assert_one(&check("fn f() { Finding::new(\n\"alone\") }"), "declare the code");
+    assert_none(check("fn f() { Finding::new(code::ALONE) }"));
+}
+
+#[test]
 fn root_glob_is_rejected() {
     let check = |code| conventions::check_root_globs(&file("src/x.rs", code));
     assert_one(&check("use crate::*;"), "by name");

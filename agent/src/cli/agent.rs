@@ -14,6 +14,7 @@ use clap::Args;
 use tokio::signal::unix::Signal;
 use tracing::{info, warn};
 use weft::broker::DynBroker;
+use weft::status::code;
 use weft::{GatewayError, Key, Mesh, StartError};
 use weft_resp::{Listener, Server};
 
@@ -288,7 +289,7 @@ fn log_startup(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>)
         seeds = status.broker.is_none().then(|| tracing::field::debug(&config.seeds.value)),
         "peer started"
     );
-    if let Some(alone) = status.findings.iter().find(|finding| finding.code == "alone") {
+    if let Some(alone) = status.findings.iter().find(|finding| finding.code == code::ALONE) {
         info!("{alone}");
     }
     if !config.bind.value.ip().is_loopback() && status.keys.is_empty() {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tracing::warn;
+use weft::status::code;
 use weft::{Finding, Mesh, Severity};
 
 use crate::config::{AgentConfig, read_keys};
@@ -34,7 +35,8 @@ pub(super) async fn run(config: &AgentConfig, mesh: &Mesh) -> Infallible {
                      join after a restart"
                 );
                 let remedy = "put that key first in the key file";
-                finding = Some(Finding::new("key_not_saved", Severity::Warning, message, remedy));
+                finding =
+                    Some(Finding::new(code::KEY_NOT_SAVED, Severity::Warning, message, remedy));
             }
         }
         let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);

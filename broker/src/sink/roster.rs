@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use weft::status::code;
 use weft::{Finding, KeyRequest, Mesh, Raw, Replicated, Severity};
 
 use super::builder::SinkRunner;
@@ -138,7 +139,7 @@ impl SinkRoster {
 
 fn finding((name, namespace): &SinkId) -> Finding {
     Finding::new(
-        "sink_no_candidate",
+        code::SINK_NO_CANDIDATE,
         Severity::Warning,
         format!("sink {name}: no peer runs it, so its target misses the changes of {namespace}"),
         format!("start one of its candidates, or retire it with `weft sink dismiss {name}`"),

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use weft::runtime::Runtime;
+use weft::status::code;
 use weft::{Finding, Severity};
 
 use super::backlog::Backlog;
@@ -22,15 +23,9 @@ const CONDITION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A lag beyond this is a finding. A failover with its failure detection takes less.
 const LAG_MAX: Duration = Duration::from_secs(30);
 
-const GAP: &str = "sink_gap";
-const REFUSED: &str = "sink_refused";
 /// The findings about changes that will never be delivered. All candidates share them, until one
 /// dismisses them.
-pub(super) const LOSSES: [&str; 2] = [GAP, REFUSED];
-const NOT_SAVED: &str = "sink_state_not_saved";
-const FILE_NOT_SAVED: &str = "sink_backlog_not_saved";
-const TARGETS_DIFFER: &str = "sink_targets_differ";
-const STOPPED: &str = "sink_stopped";
+pub(super) const LOSSES: [&str; 2] = [code::SINK_GAP, code::SINK_REFUSED];
 
 /// The state of a sink on one peer. The counters cover this [`SinkRunner`](super::SinkRunner) only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,7 +150,7 @@ impl Monitor {
                 let fallback = (&*error, "check that the target is running and reachable");
                 let (cause, remedy) = error.split_once("; ").unwrap_or(fallback);
                 warn(
-                    "sink_failing",
+                    code::SINK_FAILING,
                     format!("cannot deliver{}: {cause}", item.unwrap_or_default()),
                     remedy,
                 );
@@ -164,7 +159,11 @@ impl Monitor {
             if lag > LAG_MAX || !machine.has_capacity() {
                 let rest = if machine.has_capacity() { "" } else { ", and the backlog is full" };
                 let problem = format!("{} s behind with {count} pending{rest}", lag.as_secs());
-                warn("sink_lagging", problem, "restore the target, or let it take more requests");
+                warn(
+                    code::SINK_LAGGING,
+                    problem,
+                    "restore the target, or let it take more requests",
+                );
             }
             if let Some((item, reason)) = machine.set_aside.failing().next() {
                 let count = machine.set_aside.failing().count();
@@ -172,7 +171,7 @@ impl Monitor {
                 let remedy =
                     format!("run `weft sink list {name}`, and fix the target or skip the keys");
                 warn(
-                    "sink_set_aside",
+                    code::SINK_SET_ASIDE,
                     format!("{count} set aside, such as {item}: {cause}"),
                     &remedy,
                 );
@@ -216,7 +215,7 @@ impl Monitor {
         if let Some(refusal) = &refusal {
             let remedy = "remove the entry by hand, and use keys that the target accepts";
             let problem = format!("the target refused {refusal}");
-            self.report(REFUSED, Severity::Warning, &problem, remedy, true);
+            self.report(code::SINK_REFUSED, Severity::Warning, &problem, remedy, true);
         }
         let status = &mut self.state().status;
         status.delivered += outcome.delivered;
@@ -263,13 +262,13 @@ impl Monitor {
         #[cfg(test)]
         self.state().gaps.push(gap.to_string());
         let (code, severity) = if *gap == Gap::NoCursor {
-            ("sink_no_cursor", Severity::Info)
+            (code::SINK_NO_CURSOR, Severity::Info)
         } else if matches!(gap, Gap::FirstLink(_)) {
-            ("sink_region_linked", Severity::Info)
+            (code::SINK_REGION_LINKED, Severity::Info)
         } else {
             let status = &mut self.state().status;
             (status.gaps, status.last_gap) = (status.gaps + 1, Some(gap.to_string()));
-            (GAP, Severity::Warning)
+            (code::SINK_GAP, Severity::Warning)
         };
         match self.rules.on_gap {
             OnGap::Alert => self.report(code, severity, &gap.to_string(), gap.remedy(), true),
@@ -281,18 +280,28 @@ impl Monitor {
 
     /// Records the result of a write to the shared state.
     pub(super) fn record_write(&self, result: &Result<(), String>) {
-        let Err(error) = result else { return drop(self.state().findings.remove(NOT_SAVED)) };
+        let Err(error) = result else {
+            return drop(self.state().findings.remove(code::SINK_STATE_NOT_SAVED));
+        };
         let problem = format!("cannot save its state: {error}");
-        self.report(NOT_SAVED, Severity::Warning, &problem, "check this peer's status", false);
+        self.report(
+            code::SINK_STATE_NOT_SAVED,
+            Severity::Warning,
+            &problem,
+            "check this peer's status",
+            false,
+        );
     }
 
     /// Records the elected candidate's target, if it is not this one's.
     pub(super) fn record_other_target(&self, other: Option<String>) {
-        let Some(other) = other else { return drop(self.state().findings.remove(TARGETS_DIFFER)) };
+        let Some(other) = other else {
+            return drop(self.state().findings.remove(code::SINK_TARGETS_DIFFER));
+        };
         let problem = format!("changes go to {other}, and not to this candidate's target");
         let remedy =
             "give the candidates the same URL and prefix, or each target its own sink name";
-        self.report(TARGETS_DIFFER, Severity::Warning, &problem, remedy, false);
+        self.report(code::SINK_TARGETS_DIFFER, Severity::Warning, &problem, remedy, false);
     }
 
     pub(super) fn record_checkpoint(&self) {
@@ -301,10 +310,12 @@ impl Monitor {
 
     /// Records the result of writing the backlog to its file.
     pub(super) fn record_file(&self, result: Result<(), String>) {
-        let Err(error) = result else { return drop(self.state().findings.remove(FILE_NOT_SAVED)) };
+        let Err(error) = result else {
+            return drop(self.state().findings.remove(code::SINK_BACKLOG_NOT_SAVED));
+        };
         let (problem, remedy) =
             (format!("cannot write {error}"), "check the disk and the directory's permissions");
-        self.report(FILE_NOT_SAVED, Severity::Warning, &problem, remedy, false);
+        self.report(code::SINK_BACKLOG_NOT_SAVED, Severity::Warning, &problem, remedy, false);
     }
 
     /// Reports the work that a stopping runner leaves undone.
@@ -322,14 +333,14 @@ impl Monitor {
         };
         let problem =
             format!("stopped with {} undelivered changes, which {fate}", queued + set_aside);
-        self.report("sink_undelivered", severity, &problem, remedy, false);
+        self.report(code::SINK_UNDELIVERED, severity, &problem, remedy, false);
     }
 
     /// Records that the runner has ended without being asked to.
     pub(super) fn record_failure(&self, cause: &str) {
         self.state().status.last_error = Some(cause.to_owned());
         let problem = format!("stopped: {cause}");
-        self.report(STOPPED, Severity::Warning, &problem, "restart this peer", false);
+        self.report(code::SINK_STOPPED, Severity::Warning, &problem, "restart this peer", false);
     }
 
     fn report(

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft::extension::{After, MemberId};
+use weft::status::code;
 use weft::{Finding, Severity};
 
 use super::overrides::Overrides;
@@ -174,7 +175,7 @@ impl Engine {
             );
             let remedy = format!("upgrade {name}, or export and delete those keys");
             return Some(
-                Finding::new("settings_mismatch", Severity::Critical, message, remedy)
+                Finding::new(code::SETTINGS_MISMATCH, Severity::Critical, message, remedy)
                     .about(name.clone()),
             );
         }
@@ -187,7 +188,7 @@ impl Engine {
             (Severity::Critical, "make room to unpack them with `CONFIG SET maxmemory`")
         };
         let remedy = format!("{remedy}, or upgrade {name}");
-        Some(Finding::new("settings_mismatch", severity, message, remedy).about(name.clone()))
+        Some(Finding::new(code::SETTINGS_MISMATCH, severity, message, remedy).about(name.clone()))
     }
 
     /// Forgets the settings of agents that are neither present nor missing.
@@ -303,7 +304,7 @@ impl Engine {
                 ""
             };
             let remedy = format!("give all agents the same --{setting}{note}");
-            Finding::new("settings_mismatch", Severity::Warning, message, remedy).about(peer)
+            Finding::new(code::SETTINGS_MISMATCH, Severity::Warning, message, remedy).about(peer)
         });
         let known =
             std::mem::replace(&mut self.agreement.findings, findings.chain(unconfirmed).collect());
@@ -331,7 +332,7 @@ fn unconfirmed_limit(name: &str, max_bytes: usize) -> Finding {
     );
     let remedy =
         format!("raise --resp-maxmemory, or confirm it with `CONFIG SET maxmemory {max_bytes}`");
-    Finding::new("settings_mismatch", Severity::Warning, message, remedy)
+    Finding::new(code::SETTINGS_MISMATCH, Severity::Warning, message, remedy)
 }
 
 fn upper_median(values: impl Iterator<Item = usize>) -> usize {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft::extension::{After, MemberId};
+use weft::status::code;
 use weft::{Finding, Severity};
 
 use super::{Engine, admin};
@@ -114,7 +115,7 @@ impl Engine {
             let remedy = format!(
                 "set --{setting} to keep it once all agents stop, or undo it with CONFIG SET"
             );
-            Finding::new("settings_overridden", Severity::Info, message, remedy)
+            Finding::new(code::SETTINGS_OVERRIDDEN, Severity::Info, message, remedy)
         };
         for change in admin::differences(&before, &self.config) {
             tracing::warn!("{}", describe(change).message);

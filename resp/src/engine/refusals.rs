@@ -6,6 +6,7 @@ use std::time::Duration;
 use weft::Finding;
 use weft::Severity::{Critical, Warning};
 use weft::inspect::LASTING;
+use weft::status::code;
 
 use super::Engine;
 use crate::bugs::Bug;
@@ -63,7 +64,7 @@ impl Engine {
                 let cause = self.progress.refusal.as_deref();
                 let cause = cause.unwrap_or("the databases are being loaded; wait for the copy");
                 let text = format!("Redis commands get -LOADING: {cause}");
-                Finding::from_warning("redis_loading", Warning, &text)
+                Finding::from_warning(code::REDIS_LOADING, Warning, &text)
             }
             Refusal::Full => {
                 let (max, policy) = memory_limit(&self.keyspace, config)?;
@@ -75,7 +76,7 @@ impl Engine {
                         shared => format!("{shared} of another region"),
                     };
                 Finding::new(
-                    "redis_full",
+                    code::REDIS_FULL,
                     Critical,
                     format!(
                         "Redis writes get -OOM: the databases are full at {max} bytes, and the \
@@ -88,7 +89,7 @@ impl Engine {
                 let wanted = self.leader_config().min_replicas_to_write;
                 (is_serving && self.lacks_replicas(wanted)).then_some(())?;
                 Finding::new(
-                    "redis_no_replicas",
+                    code::REDIS_NO_REPLICAS,
                     Critical,
                     format!(
                         "Redis writes get -NOREPLICAS: they need {} more than the leader",
@@ -103,7 +104,7 @@ impl Engine {
             Refusal::Stale => {
                 (is_serving && self.progress.is_stale).then_some(())?;
                 Finding::new(
-                    "redis_stale",
+                    code::REDIS_STALE,
                     Critical,
                     "Redis reads get -STALE: this agent may lag by more than --resp-max-staleness",
                     "restore or forget the peers that it waits for, or raise the bound",
@@ -117,7 +118,7 @@ impl Engine {
                     self.refusals.unanswered.is_some_and(|(first, last)| last >= first + LAPSE_MAX);
                 (is_serving && (has_none || keeps_timing_out)).then_some(())?;
                 Finding::new(
-                    "redis_no_leader",
+                    code::REDIS_NO_LEADER,
                     Critical,
                     "Redis writes fail: no leader answers this agent",
                     "check the links with `weft doctor`, and the leader's load and scripts",
@@ -127,7 +128,7 @@ impl Engine {
                 let is_needed = (0..DATABASES).any(|db| self.modes.is_own(db));
                 (is_needed && self.host.lacks_strong_leader()).then_some(())?;
                 Finding::new(
-                    "redis_no_voters",
+                    code::REDIS_NO_VOTERS,
                     Critical,
                     "commands on strong Redis databases fail: no voter leads",
                     "start voters with --voters and --strong-dir, and see `weft strong status`",
@@ -139,7 +140,7 @@ impl Engine {
                 let db = (0..DATABASES).find(|&db| foreign.contains(db) || differs(db))?;
                 let setting = if differs(db) { "strong-databases" } else { "database" };
                 Finding::new(
-                    "redis_database_refused",
+                    code::REDIS_DATABASE_REFUSED,
                     Critical,
                     format!(
                         "commands on Redis database {db} fail: other agents store it elsewhere"
@@ -150,7 +151,7 @@ impl Engine {
             Refusal::TooManyClients => {
                 self.has_max_clients().then_some(())?;
                 Finding::new(
-                    "redis_max_clients",
+                    code::REDIS_MAX_CLIENTS,
                     Critical,
                     format!(
                         "new Redis connections are refused at the limit of {}",

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weft::extension::{Change, ChangeKind, Entry, HIDDEN_TAG, SetOptions};
+use weft::status::code;
 use weft::{Finding, Severity};
 
 use super::Engine;
@@ -152,7 +153,7 @@ fn mismatch(here: MemorySettings, region: &str, there: MemorySettings) -> Findin
     let message =
         format!("resp-maxmemory is {here} here but {there} in region {region}, so {effect}");
     let remedy = "give all regions the same --resp-maxmemory and --resp-maxmemory-policy";
-    Finding::new("settings_mismatch", Severity::Warning, message, remedy)
+    Finding::new(code::SETTINGS_MISMATCH, Severity::Warning, message, remedy)
 }
 
 #[cfg(test)]

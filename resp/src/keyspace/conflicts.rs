@@ -1,5 +1,6 @@
 //! Reports the elements that were lost in a conflict between two leaders.
 
+use weft::status::code;
 use weft::text::excerpt;
 use weft::{Finding, Severity};
 
@@ -31,7 +32,7 @@ impl Keyspace {
     pub(super) fn report_lone_start(&mut self, message: String) {
         let remedy = "write the affected keys again, and set --min-members so that an agent does \
                       not serve alone";
-        let finding = Finding::new("redis_lone_start", Severity::Warning, message, remedy);
+        let finding = Finding::new(code::REDIS_LONE_START, Severity::Warning, message, remedy);
         tracing::warn!("{finding}");
         self.conflicts.lone_start = Some((finding, self.now + REPORTED_MS));
     }
@@ -51,7 +52,7 @@ impl Keyspace {
         );
         let remedy = "add the lost entries again; write each stream in one region, and set \
                       --resp-min-replicas to stop the smaller side of a partition";
-        let finding = Finding::new("redis_stream_conflict", Severity::Warning, message, remedy);
+        let finding = Finding::new(code::REDIS_STREAM_CONFLICT, Severity::Warning, message, remedy);
         if self.now >= conflicts.next_log_at {
             conflicts.next_log_at = self.now + LOG_INTERVAL_MS;
             tracing::warn!("{finding}");

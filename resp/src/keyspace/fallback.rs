@@ -8,6 +8,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use weft::extension::{ELEMENT_PREFIX, Entry};
+use weft::status::code;
 use weft::{Finding, Severity};
 
 use super::collection::AnyCollection;
@@ -93,7 +94,7 @@ impl Keyspace {
                            previous ones from memory, and a restart would lose them";
             let remedy = "first restart or reconnect the agent that has the new values, or save the \
                           previous ones with `weft redis export`";
-            Finding::new("redis_incomplete", Severity::Warning, message, remedy)
+            Finding::new(code::REDIS_INCOMPLETE, Severity::Warning, message, remedy)
         })
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Inner;
+use crate::finding::code;
 use crate::inspect::{Annotation, LinkSummary, Summary, broker_role};
 use crate::region::RegionStatus;
 use crate::view::{Finding, Severity};
@@ -21,36 +22,42 @@ impl Inner {
         let status = self.status();
         let broker = status.broker.as_ref();
         summary.findings.extend(
-            broker.and_then(|broker| broker.finding("link_broker_disconnected", Severity::Warning)),
+            broker.and_then(|broker| {
+                broker.finding(code::LINK_BROKER_DISCONNECTED, Severity::Warning)
+            }),
         );
         summary.roles.extend(broker.map(|broker| broker_role("link broker", broker)));
         let mut warn = |code, message: String, remedy: &str| {
             summary.findings.push(Finding::new(code, Severity::Warning, message, remedy));
         };
         if let Some(error) = self.memory.as_ref().and_then(|memory| memory.error.load_full()) {
-            warn("gateway", error.to_string(), "check the disk and the directory's permissions");
+            warn(
+                code::GATEWAY,
+                error.to_string(),
+                "check the disk and the directory's permissions",
+            );
         }
         for name in &status.unlike {
             let message = format!("gateway {name} forwards different namespaces than this peer");
-            warn("gateway", message, "give all gateways of a region the same `carry` setting");
+            warn(code::GATEWAY, message, "give all gateways of a region the same `carry` setting");
         }
         for RegionStatus { region, carries_others, is_paused, .. } in &status.regions {
             if *carries_others {
                 let message = format!(
                     "region {region} carries other namespaces, so only the common ones are forwarded"
                 );
-                warn("gateway", message, "give the gateways of both regions the same --carry");
+                warn(code::GATEWAY, message, "give the gateways of both regions the same --carry");
             }
             if *is_paused {
                 let message = format!("imports from region {region} are paused");
                 let region = crate::text::shell_word(region);
-                warn("gateway", message, &format!("run `weft link resume {region}`"));
+                warn(code::GATEWAY, message, &format!("run `weft link resume {region}`"));
             }
         }
         for link in status.regions.iter().filter(|link| link.connections == 0) {
             let cause = link.trouble.as_ref().map_or_else(String::new, |text| format!(": {text}"));
             warn(
-                "link_down",
+                code::LINK_DOWN,
                 format!("the link to region {} is disconnected{cause}", link.region),
                 "check that region's gateways, their addresses or broker, and the link key",
             );

@@ -14,7 +14,7 @@ use weft_proto::time::Instant;
 
 use super::{Replica, Role};
 use crate::bugs::Bug;
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Severity, code};
 use crate::log;
 use crate::replicated::lifecycle::{Event, Failure};
 use crate::replicated::residency::Residency;
@@ -170,7 +170,7 @@ impl Replica {
                 let message = format!("namespace {name} is {ours:?} here but {schema:?} on {peer}");
                 let remedy =
                     "open it with the same codec, merge function and regions on every peer";
-                Finding::new("schema_mismatch", Severity::Warning, message, remedy).about(peer)
+                Finding::new(code::SCHEMA_MISMATCH, Severity::Warning, message, remedy).about(peer)
             });
         let sealed = self.shared.is_sealed.load(Relaxed).then(|| {
             let message = format!(
@@ -178,7 +178,7 @@ impl Replica {
                  peer neither stores its values nor sends any to other regions"
             );
             let remedy = "give all replicas the same regions, and restart this peer";
-            Finding::new("regions_mismatch", Severity::Critical, message, remedy)
+            Finding::new(code::REGIONS_MISMATCH, Severity::Critical, message, remedy)
         });
         let higher = self.members.values().filter_map(|member| {
             let (peer, theirs, ours) =
@@ -188,7 +188,10 @@ impl Replica {
                  writes can overfill this replica"
             );
             let remedy = "give all replicas the same --replicated-limit";
-            Some(Finding::new("settings_mismatch", Severity::Warning, message, remedy).about(peer))
+            Some(
+                Finding::new(code::SETTINGS_MISMATCH, Severity::Warning, message, remedy)
+                    .about(peer),
+            )
         });
         let doubtful = self.members.values().find_map(|member| member.doubt_warning.clone());
         let limits = self.pruning.findings(name.as_str()).chain(doubtful);

@@ -12,7 +12,7 @@ use weft_proto::time::{Instant, Now};
 
 use super::Replica;
 use crate::bugs::Bug;
-use crate::finding::{Finding, Severity};
+use crate::finding::{Finding, Severity, code};
 use crate::replicated::floor::{Floor, Retention};
 use crate::replicated::write_time::{ORDINARY_VERSION_MIN, VERSION_SHIFT};
 
@@ -66,7 +66,7 @@ impl Pruning {
         let findings = [
             (
                 is_full,
-                "replica_context_full",
+                code::REPLICA_CONTEXT_FULL,
                 Severity::Warning,
                 "is near the limit of its causal context, beyond which an outdated replica can \
                  bring deleted values back",
@@ -75,14 +75,14 @@ impl Pruning {
             ),
             (
                 has_excess,
-                "replica_writers",
+                code::REPLICA_WRITERS,
                 Severity::Info,
                 "remembers more departed writers than it can prune yet, which slows down joining",
                 "write from fewer short-lived processes, and check the peers' wall clocks",
             ),
             (
                 is_pruned_early && !has_excess,
-                "replica_writers",
+                code::REPLICA_WRITERS,
                 Severity::Info,
                 "has so many departed writers that a replica's values can become doubtful after \
                  an absence of less than a day",
@@ -90,7 +90,7 @@ impl Pruning {
             ),
             (
                 has_many_shares,
-                "replica_shares",
+                code::REPLICA_SHARES,
                 Severity::Warning,
                 "has a value with the separate contributions of 1,024 or more processes, which \
                  slows down its reads",

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use weft::Finding;
 use weft::Severity::{self, Critical, Info, Warning};
 use weft::inspect::{InspectError, Links};
+use weft::status::code;
 
 use super::evidence::{Evidence, Groups, Peer, duration, list};
 use super::{broker, clocks, network};
@@ -101,28 +102,30 @@ fn classify(
     let subject = finding.peer.as_ref().and_then(|name| evidence.peers.get(name));
     let of_packets = if report.ceased.contains(&finding.code) { Warning } else { Critical };
     Some(match finding.code.as_str() {
-        "member_suspect" | "socket_buffer" => return None,
-        "member_down" if subject.is_some() => return None,
-        "clock_skew" if subject.is_some_and(|peer| peer.clock.is_some()) => return None,
-        "link_cut" if subject.is_some_and(|peer| peer.canary.is_some()) => return None,
-        "link_cut" => ("blocked_link", Critical),
-        "member_down" => ("stopped_peer", Critical),
-        "broker_disconnected" => ("broker", Critical),
-        "advertised_unreachable" | "path_mtu" if evidence.broker.is_some() => ("broker", Warning),
-        "alone" => ("joined", Info),
-        "isolated" => ("joined", Critical),
-        "key_mismatch" => ("key", of_packets),
-        "cluster_mismatch" => ("cluster", of_packets),
-        "advertised_unreachable" => ("advertised_address", Critical),
-        "duplicate_name" => ("duplicate_name", Critical),
-        "clock_skew" => ("clock_skew", Critical),
+        code::MEMBER_SUSPECT | code::SOCKET_BUFFER => return None,
+        code::MEMBER_DOWN if subject.is_some() => return None,
+        code::CLOCK_SKEW if subject.is_some_and(|peer| peer.clock.is_some()) => return None,
+        code::LINK_CUT if subject.is_some_and(|peer| peer.canary.is_some()) => return None,
+        code::LINK_CUT => ("blocked_link", Critical),
+        code::MEMBER_DOWN => ("stopped_peer", Critical),
+        code::BROKER_DISCONNECTED => ("broker", Critical),
+        code::ADVERTISED_UNREACHABLE | code::PATH_MTU if evidence.broker.is_some() => {
+            ("broker", Warning)
+        }
+        code::ALONE => ("joined", Info),
+        code::ISOLATED => ("joined", Critical),
+        code::KEY_MISMATCH => ("key", of_packets),
+        code::CLUSTER_MISMATCH => ("cluster", of_packets),
+        code::ADVERTISED_UNREACHABLE => ("advertised_address", Critical),
+        code::DUPLICATE_NAME => ("duplicate_name", Critical),
+        code::CLOCK_SKEW => ("clock_skew", Critical),
         // Records still fit through a path that the peer rates lower.
-        "path_mtu" => ("path_mtu", if finding.severity == Info { Warning } else { Critical }),
-        "multicast" => ("multicast", Warning),
-        "protocol_mismatch" => ("version_skew", of_packets),
-        "snapshot_failing" | "snapshot_unreadable" => ("snapshots", Critical),
-        "not_ready" => ("joined", finding.severity),
-        "packet_loss" => ("canary", Warning),
+        code::PATH_MTU => ("path_mtu", if finding.severity == Info { Warning } else { Critical }),
+        code::MULTICAST => ("multicast", Warning),
+        code::PROTOCOL_MISMATCH => ("version_skew", of_packets),
+        code::SNAPSHOT_FAILING | code::SNAPSHOT_UNREADABLE => ("snapshots", Critical),
+        code::NOT_READY => ("joined", finding.severity),
+        code::PACKET_LOSS => ("canary", Warning),
         _ => ("other", finding.severity),
     })
 }
@@ -192,12 +195,12 @@ const fn none(_: &Evidence) -> Vec<Finding> {
 /// Covers the first seconds of the serving peer, before it reports itself as isolated.
 fn not_joined(evidence: &Evidence) -> Vec<Finding> {
     let mut findings = evidence.reports().flat_map(|(_, report)| &report.findings);
-    let is_reported = findings.any(|finding| finding.code == "isolated");
+    let is_reported = findings.any(|finding| finding.code == code::ISOLATED);
     let finding = evidence.not_joined.iter().filter(|_| !is_reported).map(|reason| {
         let message = format!("{} has not joined the mesh: {reason}", evidence.serving);
         let remedy = "check its seeds, and run `weft doctor` on one of them, which reports a wrong \
                       key or cluster name";
-        Finding::new("not_joined", Critical, message, remedy).about(&evidence.serving)
+        Finding::new(code::NOT_JOINED, Critical, message, remedy).about(&evidence.serving)
     });
     finding.collect()
 }
@@ -228,7 +231,7 @@ fn versions(evidence: &Evidence) -> Vec<Finding> {
             _ => return None,
         };
         let remedy = "finish the upgrade, so that all peers run the same release";
-        Some(Finding::new("version_skew", Warning, message, remedy).about(name))
+        Some(Finding::new(code::VERSION_SKEW, Warning, message, remedy).about(name))
     };
     evidence.peers.iter().filter_map(finding).collect()
 }
@@ -244,12 +247,12 @@ fn kernel_drops(evidence: &Evidence) -> Vec<Finding> {
             duration(age_ms * 1_000),
             report.recv_buffer_bytes
         );
-        let remedy = if report.findings.iter().any(|finding| finding.code == "socket_buffer") {
+        let remedy = if report.findings.iter().any(|finding| finding.code == code::SOCKET_BUFFER) {
             "raise net.core.rmem_max on its host (kern.ipc.maxsockbuf on macOS) and restart it"
         } else {
             "check whether its process is paused or short of CPU"
         };
-        Some(Finding::new("kernel_drops", Warning, message, remedy).about(name))
+        Some(Finding::new(code::KERNEL_DROPS, Warning, message, remedy).about(name))
     });
     findings.collect()
 }

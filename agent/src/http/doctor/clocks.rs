@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use weft::status::code;
 use weft::{Finding, Severity};
 
 use super::evidence::{Clock, Evidence, duration};
@@ -39,7 +40,7 @@ pub(super) fn skewed(evidence: &Evidence) -> Vec<Finding> {
             "the wall clock of {name} is {skew} {direction} that of {reference} (within {error})"
         );
         let remedy = "synchronise the clocks with NTP; replicated writes are ordered by wall clock";
-        Some(Finding::new("clock_skew", severity, message, remedy).about(name))
+        Some(Finding::new(code::CLOCK_SKEW, severity, message, remedy).about(name))
     };
     clocks.iter().filter_map(finding).collect()
 }

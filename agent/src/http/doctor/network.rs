@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use weft::Finding;
 use weft::Severity::{Critical, Info, Warning};
 use weft::inspect::{CANARY_TIMEOUT, InspectError};
+use weft::status::code;
 
 use super::evidence::{Evidence, Groups, has_ack, list};
 
@@ -17,8 +18,9 @@ pub(super) fn lost_canaries(evidence: &Evidence) -> Vec<Finding> {
         if let Some(error) = &canary.error {
             let message = format!("{origin} cannot publish a canary: {error}");
             let remedy = "check its publish queue with `weft status`";
-            findings
-                .push(Finding::new("canary_unpublished", Critical, message, remedy).about(origin));
+            findings.push(
+                Finding::new(code::CANARY_UNPUBLISHED, Critical, message, remedy).about(origin),
+            );
             continue;
         }
         for receiver in evidence.peers.keys() {
@@ -37,7 +39,7 @@ pub(super) fn lost_canaries(evidence: &Evidence) -> Vec<Finding> {
         };
         let remedy = "correct any blocked link or path MTU that is reported; otherwise look for \
                       packet loss between them, or an overloaded peer";
-        Finding::new("canary_lost", Critical, message, remedy).about(receiver)
+        Finding::new(code::CANARY_LOST, Critical, message, remedy).about(receiver)
     }));
     findings
 }
@@ -48,7 +50,8 @@ pub(super) fn stopped(evidence: &Evidence) -> Vec<Finding> {
     let is_sending = |name: &str| {
         evidence.reports().any(|(reporter, report)| {
             let is_joining = |finding: &Finding| {
-                finding.code == "advertised_unreachable" && finding.peer.as_deref() == Some(name)
+                finding.code == code::ADVERTISED_UNREACHABLE
+                    && finding.peer.as_deref() == Some(name)
             };
             evidence.hears(reporter, name) == Some(true)
                 || report.findings.iter().any(is_joining)
@@ -73,7 +76,7 @@ pub(super) fn stopped(evidence: &Evidence) -> Vec<Finding> {
              {separator}{}`",
             weft::text::shell_word(name)
         );
-        Finding::new("peer_stopped", Critical, message, remedy).about(name)
+        Finding::new(code::PEER_STOPPED, Critical, message, remedy).about(name)
     });
     findings.collect()
 }
@@ -113,14 +116,14 @@ pub(super) fn blocked(evidence: &Evidence) -> Vec<Finding> {
             "packets from {from} do not reach {to}, although packets in the other direction arrive"
         );
         let remedy = format!("allow UDP from {from} to {} in every firewall", at(to));
-        Finding::new("one_way_block", Critical, message, remedy).about(to)
+        Finding::new(code::ONE_WAY_BLOCK, Critical, message, remedy).about(to)
     });
     let both_ways = both_ways.into_iter().map(|(peer, others)| {
         let others = list(&others);
         let message =
             format!("no packets pass between {peer} and {others}, although both ends are running");
         let remedy = format!("allow UDP in both directions between {} and {others}", at(peer));
-        Finding::new("link_blocked", Critical, message, remedy).about(peer)
+        Finding::new(code::LINK_BLOCKED, Critical, message, remedy).about(peer)
     });
     one_way.chain(both_ways).chain(unchecked_links(evidence)).collect()
 }
@@ -133,7 +136,7 @@ fn unchecked_links(evidence: &Evidence) -> Option<Finding> {
             "the links among {count} peers were not checked, because only a sample sent canaries"
         );
         let remedy = "repeat `weft doctor` on this agent, which takes the next sample each time";
-        Finding::new("links_unchecked", Info, message, remedy)
+        Finding::new(code::LINKS_UNCHECKED, Info, message, remedy)
     })
 }
 
@@ -157,7 +160,7 @@ fn doubtful_links(evidence: &Evidence) -> Vec<(&str, &str)> {
 /// Returns `true` if a path to or from `name` is too narrow for records, and so for a report.
 fn drops_large_packets(evidence: &Evidence, name: &str) -> bool {
     evidence.reports().flat_map(|(_, report)| &report.findings).any(|finding| {
-        finding.code == "path_mtu"
+        finding.code == code::PATH_MTU
             && finding.severity >= Warning
             && finding.peer.as_deref() == Some(name)
     })
@@ -187,7 +190,7 @@ pub(super) fn multicast(evidence: &Evidence) -> Vec<Finding> {
         };
         let remedy = "give all peers the same `multicast` group and check that the network \
                       forwards it, or turn multicast off";
-        Finding::new("multicast", Warning, message, remedy).about(receiver)
+        Finding::new(code::MULTICAST, Warning, message, remedy).about(receiver)
     });
     findings.collect()
 }

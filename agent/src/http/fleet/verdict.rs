@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use weft::status::code;
 use weft::{Finding, Health, Severity};
 
 use super::tracker::{Peer, Tracker};
@@ -23,15 +24,16 @@ pub(super) fn merge(tracker: &Tracker, served_by: &str) -> Vec<FleetFinding> {
         }
         if peer.member.state == "alive" && peer.silences >= SILENCES_MAX {
             let message = format!("{name} is alive but does not answer {served_by}");
-            let finding = Finding::new("silent", Severity::Warning, message, "run `weft doctor`");
+            let finding =
+                Finding::new(code::SILENT, Severity::Warning, message, "run `weft doctor`");
             reporters.insert(finding.about(name), vec![served_by.to_owned()]);
         }
     }
     // Peers declare a member down at slightly different times.
-    let down = reporters.keys().filter(|finding| finding.code == "member_down");
+    let down = reporters.keys().filter(|finding| finding.code == code::MEMBER_DOWN);
     let down: Vec<_> = down.map(|finding| finding.peer.clone()).collect();
     reporters
-        .retain(|finding, _| finding.code != "member_suspect" || !down.contains(&finding.peer));
+        .retain(|finding, _| finding.code != code::MEMBER_SUSPECT || !down.contains(&finding.peer));
     let merged = reporters.into_iter();
     let mut merged: Vec<_> =
         merged.map(|(finding, reported_by)| FleetFinding { finding, reported_by }).collect();
@@ -68,7 +70,7 @@ fn describe(tracker: &Tracker, row: &FleetFinding, now_ms: u64) -> String {
         return format!("on {reporters}, {}", finding.message);
     };
     let member = tracker.peers.get(name).map(|peer| &peer.member);
-    let down = member.filter(|member| finding.code == "member_down" && member.state == "down");
+    let down = member.filter(|member| finding.code == code::MEMBER_DOWN && member.state == "down");
     let since = down.and_then(|member| tracker.state_at_ms(member));
     match since.map(|at_ms| now_ms.saturating_sub(at_ms) / 1_000) {
         None | Some(0) => finding.message.clone(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use weft::status::code;
 use weft::{Finding, Health, Severity};
 
 use crate::http::guard::AuthenticatedRequest;
@@ -23,7 +24,7 @@ pub(super) async fn health(
     if !responded && admin.mesh.is_running() {
         let message = format!("the mesh event loop did not respond within {LOOP_TIMEOUT:?}");
         let remedy = "check the host for CPU starvation, and restart the process if it persists";
-        findings.insert(0, Finding::new("loop_stalled", Severity::Critical, message, remedy));
+        findings.insert(0, Finding::new(code::LOOP_STALLED, Severity::Critical, message, remedy));
     }
     let status = Health::of(&findings);
     let codes = findings.iter().map(|finding| finding.code.clone()).collect();

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use weft::status::code;
 
 use crate::http::limits::{HEALTH_AGE_MAX, LOOP_TIMEOUT};
 use crate::http::state::Admin;
@@ -21,7 +22,7 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
         )
     });
     status.findings = admin.mesh.inspector().local().findings;
-    let unsaved = status.findings.iter().filter(|it| it.code == "snapshot_failing");
+    let unsaved = status.findings.iter().filter(|it| it.code == code::SNAPSHOT_FAILING);
     status.warnings.extend(mismatched.chain(unsaved.map(|it| it.message.clone())));
     #[cfg(feature = "strong")]
     if let Some(problem) = admin.mesh.strong_metrics().and_then(|metrics| metrics.voter?.problem) {

@@ -10,6 +10,7 @@ use futures_util::stream::{self, StreamExt as _};
 use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
 use tracing::{error, info};
+use weft::status::code;
 use weft::{Codec, CodecError, Finding, Mesh, Raw, Replicated, ReplicatedError, Severity};
 
 use super::reopening::Reopening;
@@ -198,11 +199,14 @@ impl Namespaces {
         builder.open().await.map_err(|problem| {
             let (code, remedy) = match problem {
                 ReplicatedError::Snapshot { .. } => (
-                    "snapshot_unreadable",
+                    code::SNAPSHOT_UNREADABLE,
                     "replace the file, restore the settings that wrote it, or move it away to copy \
                      from another replica",
                 ),
-                _ => ("replica_unavailable", "restart the peer whose settings or file you correct"),
+                _ => (
+                    code::REPLICA_UNAVAILABLE,
+                    "restart the peer whose settings or file you correct",
+                ),
             };
             let text = format!("cannot open replicated namespace {name}: {problem}; {remedy}");
             Finding::from_warning(code, Severity::Critical, &text)
@@ -284,7 +288,7 @@ impl Namespaces {
         let remedy = "check the free space and permissions of the snapshot directory";
         let failures = self.by_name.values().filter_map(Namespace::failure);
         self.warnings()
-            .map(move |text| Finding::new("snapshot_failing", Severity::Warning, text, remedy))
+            .map(move |text| Finding::new(code::SNAPSHOT_FAILING, Severity::Warning, text, remedy))
             .chain(failures)
     }
 
