@@ -66,25 +66,7 @@ impl Engine {
                 let text = format!("Redis commands get -LOADING: {cause}");
                 Finding::from_warning(code::REDIS_LOADING, Warning, &text)
             }
-            Refusal::Full => {
-                let (max, policy) = memory_limit(&self.keyspace, config)?;
-                self.keyspace.is_full(max, policy).then_some(())?;
-                let policy =
-                    match self.keyspace.allowed_eviction.into_iter().fold(policy, Eviction::within)
-                    {
-                        shared if shared == policy => policy.to_string(),
-                        shared => format!("{shared} of another region"),
-                    };
-                Finding::new(
-                    code::REDIS_FULL,
-                    Critical,
-                    format!(
-                        "Redis writes get -OOM: the databases are full at {max} bytes, and the \
-                         policy {policy} can evict nothing"
-                    ),
-                    "delete keys, raise --resp-maxmemory or change --resp-maxmemory-policy",
-                )
-            }
+            Refusal::Full => self.diagnose_full()?,
             Refusal::NoReplicas => {
                 let wanted = self.leader_config().min_replicas_to_write;
                 (is_serving && self.lacks_replicas(wanted)).then_some(())?;
@@ -161,5 +143,24 @@ impl Engine {
                 )
             }
         })
+    }
+
+    fn diagnose_full(&self) -> Option<Finding> {
+        let (max, policy) = memory_limit(&self.keyspace, &self.config)?;
+        self.keyspace.is_full(max, policy).then_some(())?;
+        let policy = match self.keyspace.allowed_eviction.into_iter().fold(policy, Eviction::within)
+        {
+            shared if shared == policy => policy.to_string(),
+            shared => format!("{shared} of another region"),
+        };
+        Some(Finding::new(
+            code::REDIS_FULL,
+            Critical,
+            format!(
+                "Redis writes get -OOM: the databases are full at {max} bytes, and the \
+                 policy {policy} can evict nothing"
+            ),
+            "delete keys, raise --resp-maxmemory or change --resp-maxmemory-policy",
+        ))
     }
 }

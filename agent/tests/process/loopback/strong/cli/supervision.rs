@@ -26,7 +26,8 @@ fn successor(agent: &Agent, pids: &str) -> Running {
 }
 
 fn send(pid: &str, signal: Signal) {
-    kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), signal).unwrap();
+    let pid = pid.parse().ok().and_then(Pid::from_raw).expect("a process ID");
+    kill_process(pid, signal).expect("a running process");
 }
 
 fn wait_until_dead(pids: &str) {
