@@ -136,7 +136,7 @@ impl State {
         // Rounded, because each change of the text is announced.
         let seconds = remaining.as_secs().max(1).next_multiple_of(10);
         let cause = if self.is_original {
-            "lacks the locks of another group or of lost writes"
+            "has replaced another or has lost writes"
         } else {
             "was recovered"
         };

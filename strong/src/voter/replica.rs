@@ -21,6 +21,8 @@ use crate::status::Role;
 use crate::transfer::{Received, Receiver};
 
 const TICK: Duration = Duration::from_millis(100);
+/// A tick that is this late shows that the process was paused.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// The log is kept this much longer after a snapshot is sent, so that its receiver can continue.
 const RETAINED_FACTOR_IN_TRANSFER: usize = 8;
@@ -31,8 +33,8 @@ pub(super) struct Replica {
     consensus: Consensus,
     state: State,
     ageing: Ageing,
-    /// Whether values may have expired during an outage of the group. None is served meanwhile.
-    may_have_overdue: bool,
+    /// The end of an outage in which values may have expired. None is served until those are deleted.
+    overdue_until: Option<Duration>,
     forks: Forks,
     succession: Succession,
     verdict: Verdict,
@@ -80,7 +82,8 @@ impl Replica {
         state.is_original = group.ancestors.is_empty();
         Ok(Self {
             ageing,
-            may_have_overdue: state.next_value_expiry().is_some() || !entries.is_empty(),
+            overdue_until: (state.next_value_expiry().is_some() || !entries.is_empty())
+                .then_some(cx.now),
             forks,
             has_restarted_ttls: state.next_expiry().is_some() || !entries.is_empty(),
             succession: Succession::default(),
@@ -168,6 +171,7 @@ impl Replica {
         disk: &DiskQueue,
         cx: &mut Context,
     ) -> Result<(), String> {
+        self.check_overdue(cx.now);
         self.check_disk(disk, cx);
         self.forks.check_message(&message, (&self.consensus, &self.state), cx)?;
         let serves = matches!(self.verdict, Verdict::Serve)
@@ -195,7 +199,7 @@ impl Replica {
             (ToVoter::Ages(ages), _) => self.ageing.learn(ages, &self.state, cx.now),
             (ToVoter::Lease(..), _) if !serves => {}
             (ToVoter::Attempt(number, attempt), _)
-                if !serves || is_busy || self.may_have_overdue && attempt.uses_values() =>
+                if !serves || is_busy || self.overdue_until.is_some() && attempt.uses_values() =>
             {
                 cx.send_to_client(from, ToClient::Outcome(number, Outcome::Deferred));
             }
@@ -214,6 +218,7 @@ impl Replica {
         disk: &mut DiskQueue,
         cx: &mut Context,
     ) -> Result<(), String> {
+        self.check_overdue(cx.now);
         self.check_disk(disk, cx);
         self.is_active = self.is_active || self.term() > 1 || have_all_joined(&self.group, cx);
         self.forks.pulse(self.group.id, (&self.consensus, &self.state), cx);
@@ -251,11 +256,23 @@ impl Replica {
         if is_tick {
             self.ageing.tick(&mut self.state, is_caught_up, cx);
         }
-        if self.may_have_overdue && is_caught_up {
+        if is_caught_up {
             let settled_at = self.ageing.settled_at;
-            let is_behind = |it: &Leader| settled_at.is_none_or(|at| it.expired_until <= at);
-            self.may_have_overdue = self.state.next_value_expiry().is_some()
-                && self.leader.as_ref().is_some_and(is_behind);
+            self.overdue_until = self.overdue_until.filter(|&until| {
+                let is_behind =
+                    |it: &Leader| settled_at.is_none_or(|at| it.expired_until <= at.max(until));
+                self.state.next_value_expiry().is_some()
+                    && self.leader.as_ref().is_some_and(is_behind)
+            });
+        }
+    }
+
+    /// Notes values that became due while this voter could not delete them.
+    fn check_overdue(&mut self, now: Duration) {
+        let was_unable =
+            self.leader.is_none() || self.is_stalled || now > self.next_tick + PAUSE_MIN;
+        if was_unable && self.state.next_value_expiry().is_some_and(|at| at <= now) {
+            self.overdue_until = Some(now);
         }
     }
 
@@ -294,7 +311,7 @@ impl Replica {
             }
             _ => {
                 let overdue = "it is deleting the values that expired in an outage; wait for it";
-                let overdue = || self.may_have_overdue.then(|| overdue.to_owned());
+                let overdue = || self.overdue_until.map(|_| overdue.to_owned());
                 let of_leader = |it: &Leader| it.problem(&self.state, cx).or_else(overdue);
                 return self
                     .leader

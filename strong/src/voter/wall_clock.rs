@@ -83,7 +83,11 @@ impl WallClock {
         };
         let is_ahead = !is_single && own > high + SPREAD_MAX;
         self.ahead_since = is_ahead.then(|| self.ahead_since.unwrap_or(cx.now));
-        let is_outvoted = self.ahead_since.is_some_and(|since| cx.now >= since + OUTVOTED_AFTER);
+        // No report can have waited for longer than this voter has run.
+        let exceeds_any_delay = own > high + SPREAD_MAX + uptime;
+        let is_outvoted = self
+            .ahead_since
+            .is_some_and(|since| exceeds_any_delay || cx.now >= since + OUTVOTED_AFTER);
         self.latest = Some(if is_outvoted { high } else { high.max(own) });
         if high.abs_diff(low) <= SPREAD_MAX && !self.is_discovering {
             self.earliest.get_or_insert(low);

@@ -80,12 +80,26 @@ fn first_read_after_an_outage_finds_no_overdue_value() {
 }
 
 #[test]
+fn first_read_after_a_pause_or_a_lost_majority_finds_no_overdue_value() {
+    for is_leader_frozen in [true, false] {
+        let mut cluster = Cluster::new("abc");
+        let leader = cluster.leader();
+        put(&mut cluster, "k", 4 * SECOND);
+        cluster.frozen.extend("abc".chars().filter(|&it| is_leader_frozen || it != leader));
+        cluster.run_for(14 * SECOND);
+        (cluster.frozen, cluster.write_time) = (Vec::new(), SECOND / 10);
+        assert!(!cluster.has("k"));
+    }
+}
+
+#[test]
 fn two_right_clocks_outvote_a_wrong_one() {
     for wrong in "abc".chars() {
-        for (before_s, after_s) in [(0, DAY_S), (0, -DAY_S), (DAY_S, 0), (-DAY_S, 0)] {
+        for (before_s, after_s) in [(0, DAY_S), (0, -DAY_S), (DAY_S, 0), (-DAY_S, 0), (5, 0)] {
             let mut cluster = Cluster::new("abc");
             cluster.clock_errors_s.insert(wrong, before_s);
-            cluster.run_for(12 * SECOND);
+            // A small lead could also be the delay of the reports, until it has lasted.
+            cluster.run_for(if before_s == 5 { 12 * SECOND } else { 2 * SECOND });
             let written_at = cluster.now;
             put(&mut cluster, "k", 2 * HOUR);
             stop_for(&mut cluster, "abc", HOUR);

@@ -226,8 +226,6 @@ fn deadline_survives_an_edit_under_a_skewed_clock_and_an_outage() {
     settings.clock_skew = seconds(30);
     let mut cluster = Cluster::strong(1, 3, settings);
     let [right, fast] = [0, 1].map(|index| cluster.connect_strong(cluster.agents()[index]));
-    // A voter needs ten seconds to tell that its clock is fast, and dates entries late until then.
-    cluster.run_for(seconds(12));
     let exact = ("PEXPIRETIME n", "4102444800000");
     cluster.check(right, &[("SET n 1 EXAT 4102444800", "OK"), ("SET short 1 EX 20", "OK")]);
     cluster.check(fast, &[("INCR n", "2")]);
