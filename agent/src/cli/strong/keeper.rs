@@ -116,6 +116,8 @@ impl Keeper {
                 Some(token) if clock::now() < sent + *ttl * 2 / 5 => return Ok((token, sent)),
                 None if clock::now() >= give_up_at => return Err(self.taken()),
                 None if is_absent => {
+                    // A release after a signal also ends the request.
+                    self.owner()?;
                     output::warn("the request has expired in the queue; queueing again");
                     self.lock_owner().iter_mut().for_each(|owner| *owner = new_owner());
                 }
