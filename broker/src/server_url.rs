@@ -291,7 +291,8 @@ fn join(host: &str, port: Option<u16>) -> String {
 impl fmt::Display for ServerUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hosts: Vec<String> = self.hosts().map(|(host, port)| join(host, port)).collect();
-        write!(f, "{}://{}", self.scheme, hosts.join(","))?;
+        // Sinks identify their targets by this text, so both spellings must give the same.
+        write!(f, "{}://{}", self.scheme.replacen("valkey", "redis", 1), hosts.join(","))?;
         if self.path.is_empty() { Ok(()) } else { write!(f, "/{}", self.path.escape_debug()) }
     }
 }
@@ -305,6 +306,12 @@ impl fmt::Debug for ServerUrl {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn valkey_and_redis_name_one_target() {
+        let shown = |url: &str| url.parse::<ServerUrl>().unwrap().to_string();
+        assert_eq!(shown("valkeys+cluster://a:1"), shown("rediss+cluster://a:1"));
+    }
 
     #[test]
     fn parts_are_decoded_and_secrets_are_hidden() {
