@@ -157,14 +157,19 @@ pub(crate) fn voters_that_start_empty_wait_for_the_earlier_holder() {
 
 #[test]
 pub(crate) fn outage_counts_although_one_clock_is_wrong() {
+    // Only a majority of the voters has the write when all crash.
+    (0..3).for_each(assert_outage_counts);
+}
+
+fn assert_outage_counts(fast_host: usize) {
     let mut cluster = Cluster::new(3, 1);
     let (values, written_at) = (cluster.values(3), cluster.sim.now());
     let put = values.txn().and_then([Op::put_with_ttl(KEY, &1, secs(60))]);
-    cluster.sim.block_on(put.commit()).unwrap();
+    cluster.sim.block_on(put.commit()).expect("a healthy group");
     (0..3).for_each(|host| cluster.crash(host));
     cluster.run(secs(30));
     (0..3).for_each(|host| cluster.start(host));
-    cluster.sim.set_calendar_wrong(cluster.peer(0), secs(3_600), false);
+    cluster.sim.set_calendar_wrong(cluster.peer(fast_host), secs(3_600), false);
     cluster.sim.run_to(written_at + secs(59));
     assert_eq!(cluster.get(3), Ok(Some(1)), "the value has expired early");
     cluster.run(secs(2));
