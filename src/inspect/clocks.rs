@@ -15,7 +15,7 @@ const INFO_SKEW: Duration = Duration::from_secs(2);
 const WARNING_SKEW: Duration = Duration::from_secs(60);
 
 /// Visits the live members in turn, and stays with one for as long as its clock differs.
-pub(super) async fn compare(source: Arc<Source>) {
+pub(crate) async fn compare_clocks(source: Arc<Source>) {
     let Some(shared) = &source.shared else { return };
     let (inspector, runtime) = (Inspector::new(Arc::clone(&source)), source.runtime());
     let mut peer = source.name.clone();

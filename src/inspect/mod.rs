@@ -38,6 +38,7 @@ mod tests;
 pub(crate) use self::audit::parts as audit_parts;
 pub use self::audit::{AuditOptions, AuditReport, Difference, InvalidAudit, NamespaceAudit};
 pub use self::canary::{CANARY_TIMEOUT, Canary};
+pub(crate) use self::clocks::compare_clocks;
 pub use self::inspector::{Annotation, Inspector};
 pub use self::links::{Links, PeerLink};
 pub use self::message::InspectError;

@@ -12,7 +12,7 @@ use tokio::sync::mpsc::error::TrySendError;
 
 use super::message::{Method, decode, encode_response};
 use super::source::Source;
-use super::{audit, canary, clocks, links, summary};
+use super::{audit, canary, links, summary};
 use crate::registry::Registry;
 use crate::rpc::{DECLINED, RpcRequest};
 use crate::runtime::{Runtime, TaskSet};
@@ -61,7 +61,6 @@ impl Service {
     pub(crate) fn spawn(self, source: &Arc<Source>, tasks: &Runtime) {
         tasks.spawn(self.run(Arc::clone(source)));
         tasks.spawn(Arc::clone(source).record());
-        tasks.spawn(clocks::compare(Arc::clone(source)));
     }
 
     async fn run(mut self, source: Arc<Source>) {

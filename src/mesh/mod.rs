@@ -747,6 +747,7 @@ impl Mesh {
     /// Answers diagnostic requests and records this peer's history, on `runtime`.
     pub(crate) fn serve_diagnostics(&self, service: Service, runtime: &Runtime) {
         service.spawn(&self.inner.source, runtime);
+        runtime.spawn(crate::inspect::compare_clocks(Arc::clone(&self.inner.source)));
     }
 
     /// Closes the readiness gate `staying`.

@@ -13,10 +13,10 @@ use super::bugs::Bug;
 use super::change::{Change, Gap};
 use super::election::{Candidacy, ELECTION_INTERVAL};
 use super::keeper::Keeper;
-use super::shared::SharedState;
+use super::shared::{SharedState, announce};
 use super::status::Monitor;
 use super::target::DynSink;
-use super::{feed, roster, workers};
+use super::{feed, workers};
 
 /// How long a runner that was asked to stop keeps delivering.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ impl Driver {
     pub(super) async fn run(self) -> Result<(), ReplicatedError> {
         let Self { mesh, sink, monitor, key_request: _key_request, stop } = self;
         let (mesh, monitor, runtime) = (&mesh, &*monitor, mesh.runtime());
-        let _announcement = roster::announce(mesh);
+        let _announcement = announce(mesh);
         let shared = &tokio::select! {
             biased;
             () = mesh.closed() => return Ok(()),

@@ -9,10 +9,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use weft::status::code;
-use weft::{Finding, KeyRequest, Mesh, Raw, Replicated, Severity};
+use weft::{Finding, Mesh, Raw, Replicated, Severity};
 
 use super::builder::SinkRunner;
-use super::shared::{STATE_NAMESPACE, WRITE_TIMEOUT, is_registered, owner};
+use super::shared::{STATE_NAMESPACE, WRITE_TIMEOUT, announce, is_registered, owner};
 use crate::BrokerError;
 
 /// Each check scans the shared state, as a candidate does at this interval.
@@ -37,11 +37,6 @@ struct State {
     replica: Option<Replicated<Vec<u8>>>,
     /// Whether each sink had a live candidate at the last check.
     sinks: BTreeMap<SinkId, bool>,
-}
-
-/// Tells the rosters of all peers that the mesh has sinks, until after the result is dropped.
-pub(super) fn announce(mesh: &Mesh) -> Option<KeyRequest> {
-    mesh.request_keys(STATE_NAMESPACE).ok()
 }
 
 impl SinkRoster {

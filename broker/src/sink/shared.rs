@@ -20,8 +20,8 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use weft::{
-    Cursor, Member, Mesh, Raw, RecordKind, Replicated, ReplicatedError, ReplicatedWrite,
-    WatchEvent, WatchFilter,
+    Cursor, KeyRequest, Member, Mesh, Raw, RecordKind, Replicated, ReplicatedError,
+    ReplicatedWrite, WatchEvent, WatchFilter,
 };
 
 use super::change::Gap;
@@ -59,6 +59,11 @@ fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
 
 fn candidate_key(sink: &str, namespace: &str, peer: &str) -> String {
     format!("candidate {sink} {peer} {namespace}")
+}
+
+/// Tells the rosters of all peers that the mesh has sinks, until after the result is dropped.
+pub(super) fn announce(mesh: &Mesh) -> Option<KeyRequest> {
+    mesh.request_keys(STATE_NAMESPACE).ok()
 }
 
 /// Returns the sink and namespace to which an entry belongs, unless it is a candidate's.
