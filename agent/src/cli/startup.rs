@@ -14,7 +14,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Allows a stall as long as the shipped unit's watchdog does after the start.
 const EXTENSION: Duration = Duration::from_secs(30);
 
-/// Awaits `start`. Meanwhile extends the start timeout for as long as the event loop responds, and
+/// Awaits `start`. During the wait, extends the start timeout while the event loop responds, and
 /// shows the closed gates in `systemctl status`.
 pub(super) async fn report_during<T>(admin: &Admin, start: impl Future<Output = T>) -> T {
     let mut start = pin!(start);

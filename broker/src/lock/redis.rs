@@ -72,7 +72,7 @@ impl Scripts {
         command.query_async(&mut self.connection.clone()).await.map_err(classify)
     }
 
-    /// Fails if Sentinel has promoted another server. This one accepts writes until it is told so.
+    /// Fails if Sentinel has promoted another server. This one accepts writes until it is demoted.
     ///
     /// Locks keep working while the Sentinel is down. The next connection finds another one.
     async fn confirm_primary(&self) -> Result<(), BrokerError> {

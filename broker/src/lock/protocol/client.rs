@@ -81,7 +81,7 @@ impl<S: Server + 'static> Client<S> {
         self.link.call(self.timing.answer_timeout, async |_| Ok(())).await
     }
 
-    /// Runs `work`, and meanwhile follows the URL to whichever server it leads to.
+    /// Runs `work` while reconnecting regularly, in case the URL leads to a new server.
     pub(crate) async fn following<T>(&self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
