@@ -7,16 +7,24 @@ import { readLogin, recordLogin } from "./login.js";
 import type { Login, State } from "./state.js";
 
 export const UNCONFIRMED = "cannot confirm the stored session; call init";
-const UPGRADE = "upgrade:";
-/** How long a tab of format 1 is assumed to stay open after the upgrade. */
+const OLD_TAB = "upgrade:";
+/** How long a tab of format 1 is assumed to stay open after it was last noticed. */
 const OLD_TAB_MS = 7 * 86_400_000;
 
-/** Notes that the database was upgraded under a tab of format 1. */
-export const recordUpgrade = (name: string): unknown => recordLogin(UPGRADE + name, undefined);
+/** Notes that a tab of format 1 is open. */
+export const recordOldTab = (name: string): unknown => recordLogin(OLD_TAB + name, undefined);
+
+/** Notes an upgrade from format 1. Frozen and signed-out tabs do not count as active. */
+export function noteUpgrade(name: string, hasActiveTab = true): void {
+  console.warn(`${name}: tabs of the previous release can no longer store a login; reload them`);
+  if (hasActiveTab) {
+    recordOldTab(name);
+  }
+}
 
 /** Returns the time before which a login may have been followed by one in a tab of format 1. */
 export async function oldTabUntil(name: string): Promise<number> {
-  const { since } = await readLogin(UPGRADE + name);
+  const { since } = await readLogin(OLD_TAB + name);
   return since > 0 ? since + OLD_TAB_MS : 0;
 }
 

@@ -16,7 +16,7 @@ import {
 import { isQuotaError, readState, result, transact, writeState } from "./database.js";
 import { STREAM_LOCK } from "./leader.js";
 import { hasLocalStorage, latest, readLogin, recordLogin, recordedLogin } from "./login.js";
-import { UNCONFIRMED, isDoubtful, oldTabUntil, recordUpgrade } from "./restore.js";
+import { UNCONFIRMED, isDoubtful, noteUpgrade, oldTabUntil } from "./restore.js";
 import { type Login, type State, beginConnecting, emptyState, nextState } from "./state.js";
 import type { Write } from "./types.js";
 import { backOff, webLocks } from "./util.js";
@@ -95,8 +95,8 @@ export async function claimSession<V>(
     const owner = winner();
     const hasLeader = held?.includes(name);
     const hasStream = held?.includes(STREAM_LOCK + name);
-    if (stored && !stored.queueSeq && (hasLeader ?? true)) {
-      recordUpgrade(name);
+    if (stored && !stored.queueSeq) {
+      noteUpgrade(name, hasLeader);
     }
     // An open tab would have heard of a login in a tab of format 1.
     const since = hasLeader || hasStream ? 0 : trustedSince;

@@ -6,6 +6,7 @@ import { type Failure, type Failures, createFailures } from "./failures.js";
 import { STREAM_LOCK, inOneTab } from "./leader.js";
 import { type Refresh, createLoads } from "./loads.js";
 import { isSuperseded, recordLogin } from "./login.js";
+import { recordOldTab } from "./restore.js";
 import { claimSession } from "./session.js";
 import { CONNECT_WAIT_MS, type Login, type State, type StateRow } from "./state.js";
 import { isOutdated, lastWrite, stamp } from "./state.js";
@@ -214,6 +215,9 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       onDiscard: discard,
     }));
     const post = openChannel<Message>(name, own.lifetime, ([row, keyOrSession, isCurrent]) => {
+      if (!row && !isCurrent) {
+        recordOldTab(name);
+      }
       if (row && isCurrent) {
         own.receive(row, keyOrSession);
       } else if (!row && keyOrSession !== session) {

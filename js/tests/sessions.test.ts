@@ -5,7 +5,7 @@ import { afterAll, beforeAll, expect, test } from "vitest";
 
 import { LOGIN } from "./fixtures/database-2.js";
 import { launch } from "./support/browsers.js";
-import { Site, breakStorage, statusOf } from "./support/site.js";
+import { Site, breakStorage, seenIn, statusOf } from "./support/site.js";
 
 let browser: Browser;
 beforeAll(async () => void (browser = await launch()));
@@ -87,6 +87,37 @@ test.each(CHANGES)("ann is not restored after %s in a lone tab of fc357ba", asyn
   await old.evaluate(change);
   await old.close();
   expect(await (await site.open()).evaluate(RESTORE)).toEqual([]);
+});
+
+test("ann is not restored after a login in a tab of fc357ba that opened later", async () => {
+  const site = await Site.start(browser);
+  const page = await tabWithData(site);
+  // Channels receive a message in the order of their creation, so the store's is first.
+  const channel = await page.evaluateHandle(() =>
+    Object.assign(new BroadcastChannel("weft:notes"), {
+      onmessage: ({ data }: MessageEvent<unknown[]>) => data[0] ?? seen.push(data[1]),
+    }),
+  );
+  const old = await site.tab("fc357ba");
+  await seenIn(page).toEqual(["ann"]);
+  await channel.evaluate((channel) => channel.close());
+  await close(page);
+  await old.evaluate(() => store.init("bob"));
+  expect(await page.evaluate(RESTORE)).toEqual([]);
+});
+
+test.each([
+  ["fc357ba", [expect.stringContaining("reload")]],
+  ["03dc0ac3", []],
+])("upgrade from %s warns only if its tabs cannot store a login", async (commit, warnings) => {
+  const site = await Site.start(browser);
+  await (await site.tab(commit)).evaluate(() => store.logout());
+  const page = await site.open();
+  await page.evaluate(async () => {
+    console.warn = (text) => seen.push(text);
+    await Promise.all([store.init("ann"), store.close(), store.restoreSession()]);
+  });
+  expect(await page.evaluate(() => seen)).toEqual(warnings);
 });
 
 test("session that a tab of fc357ba may have ended opens whole with init", async () => {
