@@ -22,8 +22,9 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
         )
     });
     status.findings = admin.mesh.inspector().local().findings;
-    let unsaved = status.findings.iter().filter(|it| it.code == code::SNAPSHOT_FAILING);
-    status.warnings.extend(mismatched.chain(unsaved.map(|it| it.message.clone())));
+    let codes = [code::SNAPSHOT_FAILING, code::SINK_NO_CANDIDATE];
+    let shown = status.findings.iter().filter(|it| codes.contains(&&*it.code));
+    status.warnings.extend(mismatched.chain(shown.map(|it| it.message.clone())));
     #[cfg(feature = "strong")]
     if let Some(problem) = admin.mesh.strong_metrics().and_then(|metrics| metrics.voter?.problem) {
         status.warnings.push(format!("this peer's voter: {problem}"));

@@ -283,8 +283,10 @@ fn stop_only_candidate(config: &NamedTempFile) -> Agent {
 fn sink_without_a_candidate_is_reported_until_it_is_retired() {
     const SAMPLE: &str = "weft_sink_active{sink=\"cdn\"} 0";
     let other = stop_only_candidate(&idle_sink());
-    let (_, report) = client(&other, &["doctor"]);
-    assert!(report.contains("sink cdn: no peer"), "{report}");
+    for command in ["doctor", "status"] {
+        let (_, report) = client(&other, &[command]);
+        assert!(report.contains("sink cdn: no peer"), "{report}");
+    }
     let later = start_plain("c", &other);
     wait_until("a new agent misses it too", TIMEOUT, || has_finding(&later, "sink_no_candidate"));
     assert!(later.get("/metrics").unwrap().contains(SAMPLE));
