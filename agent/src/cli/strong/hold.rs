@@ -297,7 +297,14 @@ impl Supervised {
         let supervisor = Pid::from_child(&self.supervisor);
         _ = kill_process(supervisor, Signal::KILL);
         _ = waitid(WaitId::Pid(supervisor), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
-        self.group.into_iter().for_each(|it| Descendants::new(it, self.heir).kill(|| {}));
+        // It may have died before it could report the command's group.
+        Descendants::new(self.group.unwrap_or(supervisor), self.heir).kill(|| {});
+        if self.heir.is_none() {
+            output::warn(
+                "processes that left the command's process group may continue without the lock; \
+                 find and end them",
+            );
+        }
     }
 
     /// Has the command killed. Returns its result instead if it ended while the lock was held.

@@ -27,6 +27,8 @@ use crate::http::types::strong::{
 const EVENTS_MAX: usize = 16;
 /// The timeout of a long poll, besides its wait. The next renewal is due when the wait ends.
 const POLL_TIMEOUT: Duration = Duration::from_millis(250);
+const BLOCKED: &str =
+    "the group was recovered or replaced, and grants no locks yet; see `weft strong status`";
 
 /// The terms on which a lock is requested.
 pub(super) struct Terms {
@@ -97,7 +99,10 @@ impl Keeper {
         let (mut sent, mut response) =
             (clock::now(), self.enqueue(*timeout).map_err(|error| self.not_acquired(error))?);
         if response.state == LockState::Waiting {
-            output::diagnostic(&format!("weft: waiting for {name:?}"));
+            // A slow answer must not delay the first renewal.
+            let is_blocked = self.is_blocked((*timeout).min(*ttl / 6));
+            let cause = if is_blocked { format!(": {BLOCKED}") } else { String::new() };
+            output::diagnostic(&format!("weft: waiting for {name:?}{cause}"));
         }
         loop {
             let renew_at = sent + *ttl / 3;
@@ -218,19 +223,21 @@ impl Keeper {
         self.lock_owner().clone().ok_or_else(|| Failure::new(AGENT, "the lock was released"))
     }
 
-    fn read(&self) -> Result<LockResponse, Failure> {
+    /// A request waits for a lock that has no holder only while the group grants none.
+    fn is_blocked(&self, timeout: Duration) -> bool {
+        self.read(timeout).is_ok_and(|lock| !lock.held && lock.waiters > 0)
+    }
+
+    fn read(&self, timeout: Duration) -> Result<LockResponse, Failure> {
         let target = Target::new("/v1/strong/locks").param("name", &*self.terms.name);
-        Group::new(&self.client, self.terms.timeout, Duration::ZERO).read(target)?.read()
+        Group::new(&self.client, timeout, Duration::ZERO).read(target)?.read()
     }
 
     fn taken(&self) -> Failure {
         let name = &self.terms.name;
         let message = match self.terms.wait.filter(|wait| !wait.is_zero()) {
-            // A request waits for a lock that has no holder only while the group grants none.
-            Some(_) if self.read().is_ok_and(|lock| !lock.held && lock.waiters > 0) => {
-                let cause = "the group was recovered or replaced, and grants no locks yet; see \
-                             `weft strong status`";
-                return Failure::new(AGENT, format!("cannot acquire {name:?}: {cause}"));
+            Some(_) if self.is_blocked(self.terms.timeout) => {
+                return Failure::new(AGENT, format!("cannot acquire {name:?}: {BLOCKED}"));
             }
             Some(wait) => format!("{name:?} is still taken after {}", duration::format(wait)),
             None => format!("{name:?} is taken"),

@@ -41,7 +41,8 @@ fn waiters_give_up_or_get_the_lock_without_polling() {
     let interrupted = start(&agent, "lock job --ttl 5m -- echo started");
     interrupted.reports("waiting for \"job\"");
     interrupted.signal(libc::SIGTERM);
-    assert_eq!(interrupted.finish().fails(143, "").stdout, "");
+    let interrupted = interrupted.finish().fails(143, "");
+    assert_eq!((&*interrupted.stdout, &*interrupted.stderr), ("", ""));
 
     let waiter = start(&agent, "lock job --ttl 5m -- echo started");
     waiter.reports("waiting");

@@ -27,6 +27,7 @@ fn voter_that_starts_empty_grants_no_lock_of_the_lost_group() {
     });
     let second = run(&new, "lock job --no-wait -- echo started");
     assert!(second.stdout.is_empty() && second.stderr.contains("grants no locks"), "{second:?}");
+    start_script(&new, "lock job --ttl 5m", "true").reports("grants no locks yet");
     run(&new, "set --strong -n config mode active").succeeds();
 }
 

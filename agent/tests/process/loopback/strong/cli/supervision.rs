@@ -182,16 +182,24 @@ fn command_dies_when_the_holder_and_the_supervisor_are_killed_together() {
 fn step_in_another_process_group_dies_with_the_supervisor() {
     let dir = tempfile::tempdir().unwrap();
     let agent = one_voter(dir.path());
-    let script = "echo $$; read _; echo $PPID; exec bash -c 'set -m; sleep 100 & echo $!; wait'";
-    let mut holder = start_script(&agent, "lock job --ttl 5m", script);
-    // The warning shows that the holder has read the supervisor's reports.
-    send(&holder.line(), Signal::TSTP);
-    holder.reports("cannot be suspended");
-    holder.write("\n");
+    let script = "echo $PPID; exec bash -c 'set -m; sleep 100 & echo $!; wait'";
+    let holder = start_script(&agent, "lock job --ttl 5m", script);
     let (supervisor, step) = (holder.line(), holder.line());
     send(&supervisor, Signal::KILL);
     holder.finish().fails(6, "the supervisor process has died");
     wait_until_dead(&step);
+}
+
+#[test]
+fn holder_with_inherited_children_reports_that_steps_may_outlive_the_supervisor() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    // The inherited child ends with the test's input.
+    let script = r#"exec 3<&0; cat <&3 & exec "$WEFT" lock job -- sh -c 'echo $PPID; exec cat'"#;
+    let holder = Running::start(command("sh", agent.http()).args(["-c", script]));
+    send(&holder.line(), Signal::KILL);
+    holder.reports("may continue without the lock");
+    holder.finish().fails(6, "the supervisor process has died");
 }
 
 #[test]
