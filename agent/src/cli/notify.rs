@@ -8,8 +8,25 @@ use std::os::linux::net::SocketAddrExt as _;
 #[cfg(target_os = "linux")]
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::{Mutex, PoisonError};
 
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
+
+/// The parts of the one line that `systemctl status` shows, in their order.
+#[derive(Clone, Copy)]
+pub(super) enum Topic {
+    Reload,
+    Readiness,
+}
+
+/// Replaces one part of the status line. An empty text removes it.
+pub(super) fn set_status(topic: Topic, text: &str) {
+    static PARTS: Mutex<[String; 2]> = Mutex::new([String::new(), String::new()]);
+    let mut parts = PARTS.lock().unwrap_or_else(PoisonError::into_inner);
+    parts[topic as usize] = text.replace(char::is_control, " ");
+    let shown = Vec::from_iter(parts.iter().map(String::as_str).filter(|part| !part.is_empty()));
+    notify(&format!("STATUS={}", shown.join("; ")));
+}
 
 /// Returns whether a service manager listens for notifications.
 pub(super) fn is_managed() -> bool {

@@ -11,7 +11,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tracing::{error, info, warn};
 use weft::{Key, KeyId};
 
-use super::notify::notify;
+use super::notify::{Topic, set_status};
 use super::secrets::{Secrets, read_secrets};
 use crate::config::reload::{
     ConfigSources, KEY_SETTING, LOG_SETTING, SecretDigests, TOKEN_SETTING, reloadable_changes,
@@ -82,16 +82,16 @@ impl Reloader {
                 }
                 info!(?applied, "configuration reloaded");
                 if restart_required.is_empty() {
-                    notify("STATUS=");
+                    set_status(Topic::Reload, "");
                 } else {
                     warn!(settings = ?restart_required, "restart the agent to apply these changes");
-                    notify(&format!("STATUS=restart required for {}", restart_required.join(", ")));
+                    let settings = restart_required.join(", ");
+                    set_status(Topic::Reload, &format!("restart required for {settings}"));
                 }
             }
             Err(problem) => {
                 error!("configuration not reloaded: {problem}");
-                let problem = problem.to_string().replace(char::is_control, " ");
-                notify(&format!("STATUS=configuration not reloaded: {problem}"));
+                set_status(Topic::Reload, &format!("configuration not reloaded: {problem}"));
             }
         }
         result

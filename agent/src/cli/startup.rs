@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::notify::{is_managed, notify};
+use super::notify::{Topic, is_managed, notify, set_status};
 use super::output::printable;
 use crate::http::Admin;
 
@@ -22,7 +22,7 @@ pub(super) async fn report_during<T>(admin: &Admin, start: impl Future<Output = 
     loop {
         if let Ok(result) = timeout(REPORT_INTERVAL, &mut start).await {
             if !shown.is_empty() {
-                notify("STATUS=");
+                set_status(Topic::Readiness, "");
             }
             return result;
         }
@@ -30,9 +30,8 @@ pub(super) async fn report_during<T>(admin: &Admin, start: impl Future<Output = 
             notify(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));
             let reasons = admin.gates().into_iter().filter_map(|gate| gate.reason);
             let reasons = Vec::from_iter(reasons).join("; ");
-            // Repeating the status would hide that of a failed reload.
             if !reasons.is_empty() && reasons != shown {
-                notify(&format!("STATUS=not ready: {}", printable(&reasons)));
+                set_status(Topic::Readiness, &format!("not ready: {}", printable(&reasons)));
                 shown = reasons;
             }
         }

@@ -145,6 +145,22 @@ fn start_timeout_is_extended_while_the_agent_waits_for_members() {
 }
 
 #[test]
+fn readiness_and_reloads_keep_each_others_status() {
+    let supervisor = Supervisor::new();
+    let file = supervisor.dir.path().join("weft.toml");
+    fs::write(&file, "").unwrap();
+    let spec = supervisor.unwatched_agent().with("--config", file.display());
+    let agent = Agent::start(spec.with("--min-members", 2));
+    supervisor.wait_for("STATUS=not ready: ");
+    fs::write(&file, "zone = \"z\"").unwrap();
+    agent.signal(libc::SIGHUP);
+    supervisor.wait_for("STATUS=restart required for zone; not ready: ");
+    let _other = Agent::start(loopback_agent("other").with("--seed", agent.mesh()));
+    let last = ["STATUS=restart required for zone".into(), "READY=1".into()];
+    assert!(supervisor.wait_for("READY=1").ends_with(&last));
+}
+
+#[test]
 fn requested_leave_is_no_failure_to_systemd() {
     let supervisor = Supervisor::new();
     for (spec, code) in [(loopback_agent("plain"), 4), (supervisor.unwatched_agent(), 0)] {
