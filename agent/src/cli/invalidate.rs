@@ -118,7 +118,8 @@ pub(super) struct InvalidateArgs {
     /// Wait until this many other peers have applied the invalidation
     ///
     /// The agent waits for 80% of --timeout, up to 3 s. --timeout must be at most 5s unless --wait
-    /// is also given, and then limits each of the two waits.
+    /// is also given, and then limits each of the two waits. If fewer peers are live, the command
+    /// fails without publishing.
     #[arg(long, value_name = "PEERS")]
     acked: Option<usize>,
     /// Require the acknowledgements to come from this many zones
