@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use redis::aio::MultiplexedConnection;
-use redis::{Value, cmd};
+use redis::{FromRedisValue, InfoDict, Value, cmd};
 
 use super::errors::classify;
 use crate::{BrokerError, ServerUrl};
@@ -16,7 +16,7 @@ use crate::{BrokerError, ServerUrl};
 #[derive(Debug)]
 pub(super) struct Membership {
     url: String,
-    /// Guards no other data, hence `Relaxed`.
+    /// Whether a node has or once had slots. Guards no other data, hence `Relaxed`.
     has_seen_slots: AtomicBool,
     warning: Once,
 }
@@ -31,17 +31,14 @@ impl Membership {
         &self,
         connection: &mut MultiplexedConnection,
     ) -> Result<Option<bool>, BrokerError> {
-        match cmd("CLUSTER").arg("SLOTS").query_async::<Vec<Value>>(connection).await {
-            Ok(ranges) => {
-                self.has_seen_slots.fetch_or(!ranges.is_empty(), Relaxed);
-                Ok(Some(!ranges.is_empty()))
-            }
-            Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => Ok(None),
-            Err(error) => Err(classify(error)),
+        let Some(ranges) = ask::<Vec<Value>>(connection, "SLOTS").await? else { return Ok(None) };
+        if !ranges.is_empty() || may_have_left(connection).await? {
+            self.has_seen_slots.store(true, Relaxed);
         }
+        Ok(Some(!ranges.is_empty()))
     }
 
-    /// Accepts a node without slots only if no node has listed any, since Pub/Sub needs none.
+    /// Accepts a node without slots only if no node has had any, since Pub/Sub needs none.
     pub(super) fn accept_empty_node(&self) -> Result<(), BrokerError> {
         if self.has_seen_slots.load(Relaxed) {
             return Err(BrokerError::unavailable(
@@ -77,5 +74,25 @@ impl Membership {
             drop(thread.spawn(move || tracing::warn!(%broker, "{problem}")));
         });
         Ok(knows_slots.is_some())
+    }
+}
+
+/// A removed node is alone like a new one, but keeps the epoch of its cluster.
+async fn may_have_left(connection: &mut MultiplexedConnection) -> Result<bool, BrokerError> {
+    Ok(ask::<InfoDict>(connection, "INFO").await?.is_none_or(|info| {
+        info.get::<u64>("cluster_known_nodes") == Some(1)
+            && info.get::<u64>("cluster_current_epoch") != Some(0)
+    }))
+}
+
+/// Runs a subcommand of `CLUSTER`. Returns `None` if the user may not.
+async fn ask<T: FromRedisValue>(
+    connection: &mut MultiplexedConnection,
+    subcommand: &str,
+) -> Result<Option<T>, BrokerError> {
+    match cmd("CLUSTER").arg(subcommand).query_async(connection).await {
+        Ok(reply) => Ok(Some(reply)),
+        Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => Ok(None),
+        Err(error) => Err(classify(error)),
     }
 }

@@ -6,7 +6,7 @@ use weft_test_support::certificates::Certificates;
 use weft_test_support::{ports, wait_until_async};
 
 use super::{PUBSUB_RULE, Peers, Redis, start_cluster, tls_options};
-use crate::access::{SECRET, assert_accepted};
+use crate::access::{SECRET, assert_accepted, assert_refused};
 use crate::deployment::retry;
 use crate::suite::{TIMEOUT, broker_status};
 
@@ -71,6 +71,20 @@ async fn locks_and_the_store_move_to_another_node() {
     }
     wait_until_async("the store accepts a write", TIMEOUT, is_written).await;
     assert!(locks.lock("backup").timeout(TIMEOUT).acquire().await.unwrap().is_held());
+}
+
+#[tokio::test]
+async fn peer_does_not_start_on_it() {
+    let bus = ports::reserve().port().to_string();
+    let node = Redis::plain(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
+    node.add_user("weft", &format!("{PUBSUB_RULE} +cluster|slots"));
+    // What `--cluster create` and `--cluster del-node` send to a node.
+    for command in ["ADDSLOTSRANGE 0 16383", "SET-CONFIG-EPOCH 1", "RESET SOFT"] {
+        node.run(&format!("CLUSTER {command}"));
+    }
+    for login in [String::new(), format!("weft:{SECRET}@")] {
+        assert_refused(&format!("redis+cluster://{login}{}", node.addr()), &["was removed"]).await;
+    }
 }
 
 #[tokio::test]
