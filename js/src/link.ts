@@ -9,7 +9,7 @@ import type { Entry, State } from "./state.js";
 import type { Write } from "./types.js";
 import { BACKOFF_MAX_MS, aborted, backOff, childOf, createSequence, listen } from "./util.js";
 
-export const OTHER_SCHEMA = "another tab uses another schema";
+export const OTHER_SCHEMA = "another tab uses another schema; reload this one";
 
 /** Replaces a key's entry. Without a new one, it removes the copy in memory. */
 export type Effect<V> = [key?: string | undefined, entry?: Entry<V> | undefined];

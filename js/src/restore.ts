@@ -3,7 +3,7 @@
 // A tab of format 1 cannot open an upgraded database. Its logout deletes the database, but its
 // login is only a broadcast, and nothing shows when that tab has closed.
 
-import { readLogin, recordLogin } from "./login.js";
+import { cachedLogin, latest, recordLogin, recordedLogin } from "./login.js";
 import type { Login, State } from "./state.js";
 
 export const UNCONFIRMED = "cannot confirm the stored session; call init";
@@ -12,7 +12,7 @@ const OLD_TAB = "upgrade:";
 const OLD_TAB_MS = 7 * 86_400_000;
 
 /** Notes that a tab of format 1 is open. */
-export const recordOldTab = (name: string): unknown => recordLogin(OLD_TAB + name, undefined);
+export const recordOldTab = (name: string): unknown => recordLogin(OLD_TAB + name, undefined)[0]();
 
 /** Notes an upgrade from format 1. Frozen and signed-out tabs do not count as active. */
 export function noteUpgrade(name: string, hasActiveTab = true): void {
@@ -24,7 +24,7 @@ export function noteUpgrade(name: string, hasActiveTab = true): void {
 
 /** Returns the time before which a login may have been followed by one in a tab of format 1. */
 export async function oldTabUntil(name: string): Promise<number> {
-  const { since } = await readLogin(OLD_TAB + name);
+  const { since } = latest(await cachedLogin(OLD_TAB + name), recordedLogin(OLD_TAB + name));
   return since > 0 ? since + OLD_TAB_MS : 0;
 }
 
@@ -32,9 +32,14 @@ export async function oldTabUntil(name: string): Promise<number> {
 export function isDoubtful<V>(
   owner: Login,
   stored: State<V> | undefined,
+  cached: Login | undefined,
   hasWrites: boolean,
   trustedSince = 0,
 ): boolean {
+  // A later login would have removed this record, whatever the clock said.
+  if (cached && cached.session !== owner.session) {
+    return true;
+  }
   if (stored && stored.session !== owner.session) {
     // A login of format 1 has no time, so it could be later than the record.
     return !stored.since;

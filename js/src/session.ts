@@ -15,7 +15,7 @@ import {
 } from "./database.js";
 import { isQuotaError, readState, result, transact, writeState } from "./database.js";
 import { STREAM_LOCK } from "./leader.js";
-import { hasLocalStorage, latest, readLogin, recordLogin, recordedLogin } from "./login.js";
+import { cachedLogin, hasLocalStorage, latest, recordLogin, recordedLogin } from "./login.js";
 import { UNCONFIRMED, isDoubtful, noteUpgrade, oldTabUntil } from "./restore.js";
 import { type Login, type State, beginConnecting, emptyState, nextState } from "./state.js";
 import type { Write } from "./types.js";
@@ -64,12 +64,14 @@ export async function claimSession<V>(
   /** Set once this claim has chosen to delete only the entries. */
   let isEvicting: boolean | undefined;
   let isRefused: boolean | undefined;
+  /** Set if the database has missed the end of its session, even if that user has returned. */
+  let hasEnded: boolean | undefined;
   /** The names of the held locks, if the origin has Web Locks. */
   let held: (string | undefined)[] | undefined;
   const isNew = login && !rejoin;
-  const [recorded, trustedSince] = isNew
+  const [cached, trustedSince] = isNew
     ? []
-    : await Promise.all([readLogin(name), oldTabUntil(name)]);
+    : await Promise.all([cachedLogin(name), oldTabUntil(name)]);
   const winner = (): Login => {
     // A new login replaces the stored one, even if the clock has gone back.
     const isValid = !isNew && (login || !stored?.isUnconfirmed);
@@ -77,13 +79,17 @@ export async function claimSession<V>(
       isValid ? stored : undefined,
       rebuilt,
       login,
-      recorded,
+      cached,
       recordedLogin(name),
     );
     return { session, since: Math.max(since, stored?.since ?? 0) };
   };
   const foreign = ({ session }: Login): Write<V>[] =>
-    writes.filter((write) => write.session !== session);
+    writes.filter((write) => hasEnded || write.session !== session);
+  const restart = (owner: Login): State<V> => ({
+    ...emptyState(hasEnded ? latest() : owner, schema, stored, writes),
+    ...owner,
+  });
 
   async function claim(tables: Tables): Promise<Claim<V>> {
     stored = await readState<V>(tables);
@@ -93,6 +99,7 @@ export async function claimSession<V>(
     writes = stored || writes[0] ? writes : readBackup(name);
     const hasEntries = isFull && (await result<number>(tables[0].count())) > 1;
     const owner = winner();
+    hasEnded = !!stored?.since && stored.since < (recordedLogin(name)?.after ?? 0);
     const hasLeader = held?.includes(name);
     const hasStream = held?.includes(STREAM_LOCK + name);
     if (stored && !stored.queueSeq) {
@@ -100,13 +107,18 @@ export async function claimSession<V>(
     }
     // An open tab would have heard of a login in a tab of format 1.
     const since = hasLeader || hasStream ? 0 : trustedSince;
-    if ((isRefused ??= !login && isDoubtful(owner, stored, !!writes[0], since))) {
+    if ((isRefused ??= !login && isDoubtful(owner, stored, cached, !!writes[0], since))) {
       throw new Error(UNCONFIRMED);
     }
     // A tab whose session has ended must not impose its schema on the next one.
     const isOutsider = login && login.session !== owner.session;
     let state: State<V>;
-    if (stored && stored.session === owner.session && (stored.schema === schema || isOutsider)) {
+    if (
+      stored &&
+      !hasEnded &&
+      stored.session === owner.session &&
+      (stored.schema === schema || isOutsider)
+    ) {
       state = { ...nextState(stored), ...owner };
       state.isUnconfirmed &&= !isNew;
       if (!hasStream) {
@@ -114,7 +126,7 @@ export async function claimSession<V>(
       }
     } else {
       tables[0].clear();
-      state = emptyState(owner, schema, stored, writes);
+      state = restart(owner);
     }
     rejoin?.(state, stored, tables);
     if (isFull && !rebuilt && stored && !state.writes[0]) {
@@ -152,14 +164,14 @@ export async function claimSession<V>(
         return refusal;
       }
       const isFreeing = rebuilt ?? isEvicting;
-      const state = emptyState(winner(), schema, stored, writes);
+      const state = restart(winner());
       const isLogout = login && state.session === undefined;
       const lacksTables = database && database.objectStoreNames.length < TABLES.length;
       if (foreign(state)[0]) {
         clearBackup(name);
       }
       // Another user's data must go, even if the database cannot be written. The caller retries.
-      if (isLogout || lacksTables || (stored && stored.session !== state.session)) {
+      if (isLogout || hasEnded || lacksTables || (stored && stored.session !== state.session)) {
         const deletion = deleteDatabase(name);
         // If the database did not open, IndexedDB may never answer.
         await (database && deletion);

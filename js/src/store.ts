@@ -196,11 +196,14 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     }
     end();
     opening = childOf();
-    const [login, recording] = wanted === RESTORE ? [] : recordLogin(name, wanted);
+    const [settle, login, recording] = wanted === RESTORE ? [] : recordLogin(name, wanted);
     await recording;
     const claim = await claimSession<V>(name, schema, login);
     const [state, discarded, database, storageError] = claim;
     const { session } = state;
+    // Another tab may have logged in while this one was waiting for the database.
+    const isOvertaken = login && login.session !== session;
+    const settling = isOvertaken || settle?.(database);
     sessionError = session === undefined && globalThis.indexedDB ? storageError : undefined;
     const own: Cache<V> = (cache = createCache(name, claim, [maxEntries, ttl, staleFor], {
       isLive,
@@ -223,7 +226,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       } else if (!row && keyOrSession !== session) {
         if (!isCurrent) {
           // The sender cannot open this format, and so has stored nothing.
-          void recordLogin(name, keyOrSession);
+          recordLogin(name, keyOrSession)[0]();
         }
         own.end();
       }
@@ -231,8 +234,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     if (login) {
       post([undefined, session, true]);
     }
-    // Another tab may have logged in while this one was waiting for the database.
-    if (session === undefined || (login && login.session !== session)) {
+    if (session === undefined || isOvertaken) {
       own.end();
       if (login && !database && globalThis.indexedDB) {
         void finishLogout(state, opening.signal);
@@ -251,6 +253,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     // If the database could not be read, this tab still knows the writes of its previous session.
     const isUnread = !database && !discarded[0] && previous?.session !== session;
     await discard(isUnread ? (previous?.writes ?? []) : discarded);
+    await settling;
     return cache?.state.session;
   }
 

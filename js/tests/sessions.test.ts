@@ -69,6 +69,57 @@ test.each(CHANGES)("tab does not restore ann after a failed %s in a worker", asy
   await expect.poll(() => page.evaluate(() => caches.keys())).toEqual([]);
 });
 
+test.each(CHANGES)("failed %s outlasts a crash that loses localStorage", async (change) => {
+  const site = await Site.start(browser);
+  const page = await tabWithData(site);
+  const record = await page.evaluate(() => localStorage.getItem("weft:notes")!);
+  await breakStorage(page);
+  await page.evaluate(change);
+  await page.close();
+  const next = await site.open();
+  // Chromium can take a minute to write `localStorage`.
+  await next.evaluate((record) => localStorage.setItem("weft:notes", record), record);
+  expect(await next.evaluate(RESTORE)).toEqual(change.includes("bob") ? ["bob"] : []);
+});
+
+test("ann is not restored after a failed login in a worker whose clock went back", async () => {
+  const site = await Site.start(browser);
+  const page = await tabWithData(site);
+  await close(page);
+  await inWorker(site, `Date.now = () => 1, indexedDB.open = undefined, store.init("bob")`);
+  expect(await page.evaluate(RESTORE)).toEqual([]);
+  await page.evaluate(() => Promise.all([store.init("bob"), store.close()]));
+  expect(await page.evaluate(RESTORE)).toEqual(["bob"]);
+});
+
+test.each([
+  ["Storage.prototype.getItem = undefined", []],
+  ["caches.match = () => Promise.reject(new DOMException('', 'UnknownError'))", []],
+  // A browser that denies Cache Storage has no record there.
+  ["caches.match = () => Promise.reject(new DOMException('', 'SecurityError'))", ANN],
+])("session is restored only if every record can be read: %s", async (fault, restored) => {
+  const page = await tabWithData(await Site.start(browser));
+  await close(page);
+  await page.evaluate(`void (${fault})`);
+  expect(await page.evaluate(RESTORE)).toEqual(restored);
+});
+
+test.each([...CHANGES, "store.logout(), store.init('ann')"])(
+  "write that a failed %s has discarded does not return with ann",
+  async (change) => {
+    const site = await Site.start(browser);
+    const page = await tabWithData(site);
+    await breakStorage(page);
+    await page.evaluate(change);
+    await seenIn(page).toEqual(["logout: hers"]);
+    await page.close();
+    const next = await site.tab();
+    expect(await next.evaluate(RESTORE)).toEqual(["ann"]);
+    await next.evaluate(() => Promise.all([store.mutate("w", "new"), store.close()]));
+    expect(await (await site.tab()).evaluate(RESTORE)).toEqual(["ann", "new"]);
+  },
+);
+
 test("login record of format 1 is read from Cache Storage", async () => {
   const page = await (await Site.start(browser)).open();
   await page.evaluate(async (record) => {

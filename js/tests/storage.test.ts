@@ -305,6 +305,17 @@ test("login record of format 1 ends an earlier session before it sends again", a
   expect(send).toHaveBeenCalledOnce();
 });
 
+test("record of a user's return discards the writes of that user's earlier session", async () => {
+  const origin = new Origin();
+  await (await origin.tab(offline)).mutate("k", "hers");
+  await origin.close();
+  localStorage.setItem("weft:shop", format2.RETURN);
+  const onDiscard = vi.fn();
+  const store = origin.store({ ...offline, onDiscard });
+  expect(await origin.finish(store.restoreSession())).toBe("ann");
+  expect([store.status.pendingWrites, onDiscard.mock.calls.length]).toEqual([0, 1]);
+});
+
 test("login that fits into neither storage does not restore the earlier user", async () => {
   const origin = new Origin();
   const store = await origin.tab();
