@@ -64,6 +64,7 @@ check_features() {
   cargo clippy --locked -p weft-agent --lib --no-default-features -- -D warnings
   cargo clippy --locked -p weft-agent --lib --no-default-features --features cli -- -D warnings
   cargo clippy --locked -p weft-broker --lib -- -D warnings
+  cargo clippy --locked -p weft-broker --lib --features redis -- -D warnings
 }
 
 check_rustdoc() {

@@ -27,10 +27,6 @@ pub(super) struct Node {
     pub(super) client: Client,
     pub(super) connection: MultiplexedConnection,
     /// The Sentinel that named this server.
-    #[cfg_attr(
-        not(any(feature = "locks", feature = "presets")),
-        expect(dead_code, reason = "only `connect` reads it")
-    )]
     pub(super) sentinel: Option<Sentinel>,
 }
 
