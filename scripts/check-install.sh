@@ -20,7 +20,8 @@ git clone --quiet "$repository" "$scratch/weft"
 cd "$scratch/weft"
 
 echo "== package"
-cargo package --workspace --locked
+# The staleness benchmark depends on the test support, which has no package.
+cargo package --workspace --exclude weft-bench-staleness --locked
 
 echo "== install from the packages"
 version=$(cargo pkgid weft-mesh | sed 's/.*[@#]//')

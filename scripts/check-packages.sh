@@ -11,7 +11,9 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 # Online, Cargo would update the registry index again for each package.
 cargo fetch --locked --quiet
-cargo package --workspace --frozen --allow-dirty --no-verify --quiet --target-dir "$scratch/target"
+# The staleness benchmark depends on the test support, which has no package.
+cargo package --workspace --exclude weft-bench-staleness --frozen --allow-dirty --no-verify --quiet \
+  --target-dir "$scratch/target"
 
 mkdir "$scratch/crates" "$scratch/tests"
 cp -R tests/features tests/support "$scratch/tests"
