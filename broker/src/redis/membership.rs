@@ -32,7 +32,7 @@ impl Membership {
         connection: &mut MultiplexedConnection,
     ) -> Result<Option<bool>, BrokerError> {
         let Some(ranges) = ask::<Vec<Value>>(connection, "SLOTS").await? else { return Ok(None) };
-        if !ranges.is_empty() || may_have_left(connection).await? {
+        if !ranges.is_empty() || has_left(connection).await? {
             self.has_seen_slots.store(true, Relaxed);
         }
         Ok(Some(!ranges.is_empty()))
@@ -78,8 +78,8 @@ impl Membership {
 }
 
 /// A removed node is alone like a new one, but keeps the epoch of its cluster.
-async fn may_have_left(connection: &mut MultiplexedConnection) -> Result<bool, BrokerError> {
-    Ok(ask::<InfoDict>(connection, "INFO").await?.is_none_or(|info| {
+async fn has_left(connection: &mut MultiplexedConnection) -> Result<bool, BrokerError> {
+    Ok(ask::<InfoDict>(connection, "INFO").await?.is_some_and(|info| {
         info.get::<u64>("cluster_known_nodes") == Some(1)
             && info.get::<u64>("cluster_current_epoch") != Some(0)
     }))

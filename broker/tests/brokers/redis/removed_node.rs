@@ -77,7 +77,7 @@ async fn locks_and_the_store_move_to_another_node() {
 async fn peer_does_not_start_on_it() {
     let bus = ports::reserve().port().to_string();
     let node = Redis::plain(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
-    node.add_user("weft", &format!("{PUBSUB_RULE} +cluster|slots"));
+    node.add_user("weft", &format!("{PUBSUB_RULE} +cluster|slots +cluster|info"));
     // What `--cluster create` and `--cluster del-node` send to a node.
     for command in ["ADDSLOTSRANGE 0 16383", "SET-CONFIG-EPOCH 1", "RESET SOFT"] {
         node.run(&format!("CLUSTER {command}"));
@@ -92,4 +92,6 @@ async fn cluster_that_never_had_slots_still_carries_a_mesh() {
     let bus = ports::reserve().port().to_string();
     let node = Redis::plain(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
     assert_accepted(&format!("redis+cluster://{}", node.addr())).await;
+    node.add_user("weft", &format!("{PUBSUB_RULE} +cluster|slots"));
+    assert_accepted(&format!("redis+cluster://weft:{SECRET}@{}", node.addr())).await;
 }
