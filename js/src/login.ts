@@ -16,6 +16,14 @@ interface LoginRecord extends Login {
   after?: number | undefined;
 }
 
+interface Recording {
+  login: Login;
+  /** Resolves once a record that `localStorage` did not take is in Cache Storage. */
+  written?: Promise<unknown>;
+  /** Copies the record to Cache Storage, or deletes an older copy if the database has the login. */
+  finish: (isInDatabase: boolean) => unknown;
+}
+
 export function hasLocalStorage(): boolean {
   try {
     localStorage.getItem("");
@@ -37,7 +45,7 @@ export function recordedLogin(name: string): LoginRecord | undefined {
  * Returns the record in Cache Storage, which each login replaces or deletes. One that cannot be
  * read counts as a logout at an unknown time.
  */
-export function cachedLogin(name: string): Promise<Login | undefined> {
+export function cachedLogin(name: string): Promise<LoginRecord | undefined> {
   return tryCaches(
     async () => {
       const response = await caches.match(CACHE_KEY, { cacheName: name });
@@ -47,30 +55,32 @@ export function cachedLogin(name: string): Promise<Login | undefined> {
   );
 }
 
-/**
- * Records a login, or a logout if `session` is `undefined`. The caller passes the database to
- * `settle` if that has stored the login, and otherwise nothing.
- */
-export function recordLogin(
-  name: string,
-  session: string | undefined,
-): [settle: (database?: IDBDatabase) => unknown, login: Login, recording?: Promise<unknown>] {
+/** Records a login, or a logout if `session` is `undefined`. */
+export function recordLogin(name: string, session: string | undefined): Recording {
   const previous = recordedLogin(name);
   const since = Math.max(Date.now(), (previous?.since ?? 0) + 1);
-  const after = previous?.session === session ? previous?.after : previous?.since;
-  const login = { since, session, after };
+  const login = { since, session, after: lastEnd(session, previous) };
   const put = (): Promise<unknown> =>
-    tryCaches(async () => (await caches.open(name)).put(CACHE_KEY, new Response(encode(login))));
+    tryCaches(async () => {
+      const after = lastEnd(session, await cachedLogin(name)) ?? login.after;
+      await (await caches.open(name)).put(CACHE_KEY, new Response(encode({ ...login, after })));
+    });
   if (store(name, login)) {
-    const settle = (database?: IDBDatabase): unknown =>
-      isSuperseded(name, login) || (database ? void tryCaches(() => caches.delete(name)) : put());
-    return [settle, login];
+    const finish = (isInDatabase: boolean): unknown =>
+      isSuperseded(name, login) ||
+      (isInDatabase ? void tryCaches(() => caches.delete(name)) : put());
+    return { login, finish };
   }
   // If `localStorage` is full, a logout still fits in place of the previous user.
   if (previous?.session !== undefined) {
     store(name, { since });
   }
-  return [() => undefined, login, put()];
+  return { login, finish: () => undefined, written: put() };
+}
+
+/** Returns the last time at which `record` shows that `session` was not the current one. */
+export function lastEnd(session: string | undefined, record?: LoginRecord): number | undefined {
+  return record?.session === session ? record?.after : record?.since;
 }
 
 /** Returns the latest login. The first wins a tie. */
@@ -85,7 +95,7 @@ export function isSuperseded(name: string, login: Login): boolean {
   return latest(login, recordedLogin(name)).session !== login.session;
 }
 
-const encode = (login: Login): string => JSON.stringify({ format: FORMAT, ...login });
+const encode = (login: LoginRecord): string => JSON.stringify({ format: FORMAT, ...login });
 
 function decode(text: string): LoginRecord | undefined {
   const { since, session, after } = JSON.parse(text) as LoginRecord;

@@ -12,11 +12,12 @@ const OLD_TAB = "upgrade:";
 const OLD_TAB_MS = 7 * 86_400_000;
 
 /** Notes that a tab of format 1 is open. */
-export const recordOldTab = (name: string): unknown => recordLogin(OLD_TAB + name, undefined)[0]();
+export const recordOldTab = (name: string): unknown =>
+  recordLogin(OLD_TAB + name, undefined).finish(false);
 
 /** Notes an upgrade from format 1. Frozen and signed-out tabs do not count as active. */
 export function noteUpgrade(name: string, hasActiveTab = true): void {
-  console.warn(`${name}: tabs of the previous release can no longer store a login; reload them`);
+  console.warn(`${name}: tabs of release fc357ba can no longer store a login; reload them`);
   if (hasActiveTab) {
     recordOldTab(name);
   }

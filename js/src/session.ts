@@ -15,7 +15,14 @@ import {
 } from "./database.js";
 import { isQuotaError, readState, result, transact, writeState } from "./database.js";
 import { STREAM_LOCK } from "./leader.js";
-import { cachedLogin, hasLocalStorage, latest, recordLogin, recordedLogin } from "./login.js";
+import {
+  cachedLogin,
+  hasLocalStorage,
+  lastEnd,
+  latest,
+  recordLogin,
+  recordedLogin,
+} from "./login.js";
 import { UNCONFIRMED, isDoubtful, noteUpgrade, oldTabUntil } from "./restore.js";
 import { type Login, type State, beginConnecting, emptyState, nextState } from "./state.js";
 import type { Write } from "./types.js";
@@ -69,9 +76,13 @@ export async function claimSession<V>(
   /** The names of the held locks, if the origin has Web Locks. */
   let held: (string | undefined)[] | undefined;
   const isNew = login && !rejoin;
-  const [cached, trustedSince] = isNew
-    ? []
-    : await Promise.all([cachedLogin(name), oldTabUntil(name)]);
+  const [cached, trustedSince] = await Promise.all([
+    cachedLogin(name),
+    isNew ? 0 : oldTabUntil(name),
+  ]);
+  /** Stored data from before this time belongs to a session that has ended. */
+  const endedAt = (): number =>
+    Math.max(recordedLogin(name)?.after ?? 0, lastEnd(stored?.session, cached) ?? 0);
   const winner = (): Login => {
     // A new login replaces the stored one, even if the clock has gone back.
     const isValid = !isNew && (login || !stored?.isUnconfirmed);
@@ -79,10 +90,10 @@ export async function claimSession<V>(
       isValid ? stored : undefined,
       rebuilt,
       login,
-      cached,
+      isNew ? undefined : cached,
       recordedLogin(name),
     );
-    return { session, since: Math.max(since, stored?.since ?? 0) };
+    return { session, since: Math.max(since, stored?.since ?? 0, endedAt()) };
   };
   const foreign = ({ session }: Login): Write<V>[] =>
     writes.filter((write) => hasEnded || write.session !== session);
@@ -99,7 +110,7 @@ export async function claimSession<V>(
     writes = stored || writes[0] ? writes : readBackup(name);
     const hasEntries = isFull && (await result<number>(tables[0].count())) > 1;
     const owner = winner();
-    hasEnded = !!stored?.since && stored.since < (recordedLogin(name)?.after ?? 0);
+    hasEnded = !!stored?.since && stored.since < endedAt();
     const hasLeader = held?.includes(name);
     const hasStream = held?.includes(STREAM_LOCK + name);
     if (stored && !stored.queueSeq) {
@@ -165,7 +176,9 @@ export async function claimSession<V>(
       }
       const isFreeing = rebuilt ?? isEvicting;
       const state = restart(winner());
-      const isLogout = login && state.session === undefined;
+      // A blocked database is left to the next claim, which can report its queued writes.
+      const isBlocked = String(error).startsWith("TimeoutError");
+      const isLogout = login && state.session === undefined && !isBlocked;
       const lacksTables = database && database.objectStoreNames.length < TABLES.length;
       if (foreign(state)[0]) {
         clearBackup(name);

@@ -196,14 +196,15 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     }
     end();
     opening = childOf();
-    const [settle, login, recording] = wanted === RESTORE ? [] : recordLogin(name, wanted);
-    await recording;
+    const recording = wanted === RESTORE ? undefined : recordLogin(name, wanted);
+    const login = recording?.login;
+    await recording?.written;
     const claim = await claimSession<V>(name, schema, login);
     const [state, discarded, database, storageError] = claim;
     const { session } = state;
     // Another tab may have logged in while this one was waiting for the database.
     const isOvertaken = login && login.session !== session;
-    const settling = isOvertaken || settle?.(database);
+    const finishing = isOvertaken || recording?.finish(!!database);
     sessionError = session === undefined && globalThis.indexedDB ? storageError : undefined;
     const own: Cache<V> = (cache = createCache(name, claim, [maxEntries, ttl, staleFor], {
       isLive,
@@ -226,7 +227,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       } else if (!row && keyOrSession !== session) {
         if (!isCurrent) {
           // The sender cannot open this format, and so has stored nothing.
-          recordLogin(name, keyOrSession)[0]();
+          recordLogin(name, keyOrSession).finish(false);
         }
         own.end();
       }
@@ -253,7 +254,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     // If the database could not be read, this tab still knows the writes of its previous session.
     const isUnread = !database && !discarded[0] && previous?.session !== session;
     await discard(isUnread ? (previous?.writes ?? []) : discarded);
-    await settling;
+    await finishing;
     return cache?.state.session;
   }
 

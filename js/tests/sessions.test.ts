@@ -120,6 +120,44 @@ test.each([...CHANGES, "store.logout(), store.init('ann')"])(
   },
 );
 
+test.each(["tab", "worker"])(
+  "worker's failed logout holds when ann returns in a %s",
+  async (place) => {
+    const site = await Site.start(browser);
+    const page = await tabWithData(site);
+    await close(page);
+    await inWorker(site, "indexedDB.open = indexedDB.deleteDatabase = undefined, store.logout()");
+    const run = (code: string) => (place === "tab" ? page.evaluate(code) : inWorker(site, code));
+    const login = `store.init("ann").then(() => ${RESTORE})`;
+    expect(await run(login)).toEqual(["ann"]);
+    await run(`Promise.all([store.init("ann"), store.mutate("w", "new"), store.close()])`);
+    expect(await run(login)).toEqual(["ann", "new"]);
+  },
+);
+
+test("writes of a database that was blocked during a logout are still reported", async () => {
+  const site = await Site.start(browser);
+  const blocker = await tabWithData(site);
+  await close(blocker);
+  await blocker.evaluate(
+    () =>
+      new Promise((started) => {
+        const request = indexedDB.open("weft:notes");
+        request.onsuccess = () => {
+          const rows = request.result.transaction("rows", "readwrite").objectStore("rows");
+          const keepBusy = (): void => void (rows.count().onsuccess = keepBusy);
+          rows.count().onsuccess = () => started(keepBusy());
+        };
+      }),
+  );
+  const page = await site.open();
+  await page.evaluate(() => store.logout());
+  await blocker.close();
+  await statusOf(page).toMatchObject({ storageError: undefined });
+  await seenIn(page).toContain("logout: hers");
+  expect(await page.evaluate(() => seen)).toEqual(["logout: hers"]);
+});
+
 test("login record of format 1 is read from Cache Storage", async () => {
   const page = await (await Site.start(browser)).open();
   await page.evaluate(async (record) => {
