@@ -116,3 +116,9 @@ pub fn recover(
 pub(super) fn wall_us() -> u64 {
     u64::try_from(wall_clock().as_micros()).unwrap_or(u64::MAX)
 }
+
+/// Returns the ID that Linux gives each boot of the host.
+pub(super) fn boot_id() -> Option<u128> {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    u128::from_str_radix(&text.trim().replace('-', ""), 16).ok()
+}

@@ -72,7 +72,9 @@ impl Service {
     ) -> (Self, Client) {
         let inbox = Arc::new(Inbox::new(registry.time(), waker));
         let started_at = inbox.now();
-        let node = Node::new(config, Now { at: started_at, wall_us });
+        let is_real_voter = config.voter.is_some() && !registry.runtime.is_simulated();
+        let mut node = Node::new(config, Now { at: started_at, wall_us });
+        node.set_boot_id(is_real_voter.then(super::disk::boot_id).flatten());
         inbox.set_metrics(node.metrics());
         let service = Self {
             node,

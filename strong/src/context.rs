@@ -25,6 +25,8 @@ pub(crate) struct Reading {
 pub(crate) struct Context {
     pub(crate) now: Duration,
     pub(crate) wall_us: u64,
+    /// Identifies the run of the monotonic clock, which continues while this peer is stopped.
+    pub(crate) boot_id: Option<u128>,
     pub(crate) is_discovering: bool,
     /// Whether the host has ever looked for peers, which that of a standalone mesh does not.
     pub(crate) is_networked: bool,
@@ -53,6 +55,7 @@ impl Context {
         Self {
             now: now.at,
             wall_us: now.wall_us,
+            boot_id: None,
             is_discovering: true,
             is_networked: false,
             awaits_seeds: false,
@@ -71,6 +74,11 @@ impl Context {
 
     pub(crate) fn has_bug(&self, bug: Bug) -> bool {
         bug.is(self.bug)
+    }
+
+    /// Returns the Unix time, by this peer, at which its monotonic clock was zero.
+    pub(crate) const fn origin(&self) -> Duration {
+        Duration::from_micros(self.wall_us).saturating_sub(self.now)
     }
 
     /// Returns a random ID, which is never zero.

@@ -13,7 +13,8 @@ pub enum Error {
     /// This peer has never heard from a voter.
     #[error(
         "strong mode is not configured: no voter is reachable; start one, three or five agents \
-         with --voters and --strong-dir, or peers with MeshBuilder::voters"
+         with --voters and --strong-dir, or peers with MeshBuilder::voters; if the mesh already \
+         has voters, restart or reconnect them"
     )]
     NotConfigured,
     /// The group did not accept the operation within the timeout.

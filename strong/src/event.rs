@@ -19,7 +19,7 @@ pub type CallId = u64;
 pub struct Now {
     /// The monotonic clock, which must include time spent suspended.
     pub at: Duration,
-    /// The wall clock in microseconds. It determines only the first revision of a new group.
+    /// The wall clock in microseconds. It gives a new group's first revision, and dates outages.
     pub wall_us: u64,
 }
 

@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+mod anchor;
 mod bugs;
 mod client;
 mod context;

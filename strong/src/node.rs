@@ -64,6 +64,13 @@ impl<P: Copy + Ord> Node<P> {
         self.reporter.observe(&self.cx);
     }
 
+    /// Identifies the boot of the host, from which [`Now::at`] must then count. A single voter uses
+    /// it to measure its downtime on that clock. Call this before the first pass.
+    #[doc(hidden)]
+    pub const fn set_boot_id(&mut self, boot_id: Option<u128>) {
+        self.cx.boot_id = boot_id;
+    }
+
     /// Reports why this peer cannot find any other, as `cause; remedy`. Problems and errors then
     /// give this text, because the voters that seem to be missing may well be running.
     pub fn set_isolation(&mut self, isolation: Option<Arc<String>>) {

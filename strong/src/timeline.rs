@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::anchor::Anchor;
 use crate::row::{Row, RowKey, StoredValue};
 use crate::txn::Key;
 
@@ -21,6 +22,8 @@ const PRECISION_ONE_IN: i64 = 100;
 const VERSION: u32 = 1;
 /// The version of the [`Dates`] that follow the ages, where earlier releases ignore them.
 const DATES_VERSION: u32 = 1;
+/// The version of the [`Anchor`] that may follow the dates.
+const ANCHOR_VERSION: u32 = 1;
 /// The key of the row that carries the saved form to and from the disk. No value can have it.
 pub(crate) const KEY: Key = Key(Bytes::new());
 
@@ -42,7 +45,11 @@ impl Timeline {
     }
 
     pub(crate) fn to_saved(&self, dates: &Dates, group: u64, now: Duration) -> Row {
-        Row::local(KEY, (VERSION, group), &(self.ages(now), DATES_VERSION, dates))
+        let saved = (self.ages(now), DATES_VERSION, dates);
+        match dates.anchor {
+            Some(anchor) => Row::local(KEY, (VERSION, group), &(saved, ANCHOR_VERSION, anchor)),
+            None => Row::local(KEY, (VERSION, group), &saved),
+        }
     }
 
     /// Notes that the log is committed up to `index`.
@@ -99,13 +106,20 @@ pub(crate) struct Dates {
     /// The last entry whose age may omit an outage, because it comes from an earlier release or a
     /// recovery. `None` until the voter has caught up with a leader.
     pub(crate) undated: Option<u64>,
+    #[serde(skip)]
+    pub(crate) anchor: Option<Anchor>,
 }
 
 impl Dates {
     pub(crate) fn read_saved(rows: &BTreeMap<RowKey, Row>, group: u64) -> Self {
+        type Saved = (Ages, u32, Dates);
         let row = rows.get(&RowKey::Value(KEY));
-        let saved = row.and_then(|row| row.read_local::<(Ages, u32, Self)>((VERSION, group)));
+        let saved = row.and_then(|row| row.read_local::<Saved>((VERSION, group)));
         let Some((_, DATES_VERSION, mut dates)) = saved else { return Self::default() };
+        let saved = row.and_then(|row| row.read_local::<(Saved, u32, Anchor)>((VERSION, group)));
+        if let Some((_, ANCHOR_VERSION, anchor)) = saved {
+            dates.anchor = Some(anchor);
+        }
         // An earlier release has used the directory since, or the other voters ran one.
         let last = dates.marks.iter().map(|&(index, _)| index).max();
         let is_later = |row: &Row| matches!(row, Row::Value(_, it) if it.ttl.map(|it| it.1) > last);
@@ -120,7 +134,7 @@ impl Dates {
         ages.extend(self.marks.iter().map(|&(index, at)| (index, now_ms.saturating_sub(at))));
         merged.merge(ages, now);
         let date = |(index, at)| (index, u64::try_from(at).unwrap_or(0));
-        Self { marks: merged.marks.into_iter().map(date).collect(), undated: self.undated }
+        Self { marks: merged.marks.into_iter().map(date).collect(), ..*self }
     }
 }
 
@@ -167,7 +181,7 @@ mod tests {
         let row = Row::Value(KEY, StoredValue { value: value.clone(), ttl: None });
         let mut rows = BTreeMap::from([(row.key(), row.clone())]);
         let dates = Dates::read_saved(&rows, 7);
-        assert_eq!(dates, Dates { marks: vec![(5, 120)], undated: Some(3) });
+        assert_eq!(dates, Dates { marks: vec![(5, 120)], undated: Some(3), anchor: None });
 
         let later =
             Row::Value(Key::new("n", b"k").unwrap(), StoredValue { value, ttl: Some((9, 6)) });
@@ -175,6 +189,16 @@ mod tests {
         assert_eq!(Dates::read_saved(&rows, 7).undated, None);
         let timeline = Timeline::take_saved(&mut rows, 7, Duration::ZERO);
         assert_eq!(timeline.to_saved(&dates, 7, Duration::from_millis(1)), row);
+    }
+
+    #[test]
+    fn anchor_version_1_follows_the_dates() {
+        let bytes = Bytes::from_static(&[1, 7, 0, 1, 0, 0, 1, 9, 30, 0, 20, 0]);
+        let row = Row::Value(KEY, StoredValue { value: Value { bytes, revision: 0 }, ttl: None });
+        let dates = Dates::read_saved(&[(row.key(), row.clone())].into(), 7);
+        let [origin, lowest] = [30, 20].map(Duration::from_secs);
+        assert_eq!(dates.anchor, Some(Anchor { boot_id: 9, origin, lowest }));
+        assert_eq!(Timeline::default().to_saved(&dates, 7, Duration::ZERO), row);
     }
 
     #[test]

@@ -113,7 +113,8 @@ impl Engine {
                     code::REDIS_NO_VOTERS,
                     Critical,
                     "commands on strong Redis databases fail: no voter leads",
-                    "start voters with --voters and --strong-dir, and see `weft strong status`",
+                    "start voters with --voters and --strong-dir, and see `weft strong status` on \
+                     this agent if they already run",
                 )
             }
             Refusal::Mismatch => {

@@ -4,13 +4,15 @@
 //! live are therefore also stored with [`Dates`], which count once the wall clocks agree.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem::take;
+use std::mem::{replace, take};
 use std::time::Duration;
 
 use super::wall_clock::WallClock;
+use crate::anchor::Anchor;
 use crate::bugs::Bug;
 use crate::context::Context;
 use crate::disk::LogEntry;
+use crate::event::Output;
 use crate::message::{Link, ToVoter};
 use crate::row::{Row, RowKey};
 use crate::state::{Change, Evidence, State};
@@ -32,6 +34,8 @@ pub(super) struct Ageing {
     dates: Dates,
     /// The last index of the log that was loaded.
     loaded: u64,
+    /// Whether there was an outage, and this voter has yet to check the evidence of its length.
+    has_restarted: bool,
     group: u64,
     started_at: Duration,
     /// When the timeline was saved, unless it must be saved now.
@@ -57,6 +61,8 @@ impl Ageing {
             timeline: Timeline::take_saved(rows, group, now),
             clock: WallClock::default(),
             loaded: entries.last().map_or(0, |entry| entry.index),
+            has_restarted: !entries.is_empty()
+                || rows.values().any(|it| matches!(it, Row::Value(..))),
             group,
             started_at: now,
             saved_at: Some(now),
@@ -103,11 +109,16 @@ impl Ageing {
         self.read_clocks(state, cx);
         if state.next_value_expiry().is_some() && !cx.has_bug(Bug::RestartRenewsValues) {
             self.timeline.mark(state.meta().index, cx.now);
+            self.check_evidence(state, cx);
             self.count_outage(state, cx);
             self.ask(state, cx);
-            self.correct(state, cx.now);
+            self.correct(state, cx);
         } else {
             self.corrected = None;
+            if is_caught_up {
+                // No value can have expired during the outage.
+                (self.dates.marks, self.has_restarted) = (Vec::new(), false);
+            }
         }
         if is_caught_up && self.corrected.is_none() && !self.clock.is_discovering {
             self.settled_at.get_or_insert(cx.now);
@@ -123,7 +134,9 @@ impl Ageing {
         cx: &Context,
     ) -> Option<Row> {
         let now = cx.now;
-        if let Some(saved_at) = self.saved_at {
+        let anchor = self.next_anchor(state, cx);
+        let has_moved = replace(&mut self.dates.anchor, anchor) != anchor;
+        if let Some(saved_at) = self.saved_at.filter(|_| !has_moved) {
             let scale = state.next_value_expiry()?.saturating_sub(now).min(now - self.started_at);
             let interval = (scale / UNSAVED_ONE_IN).clamp(SAVE_INTERVAL_MIN, SAVE_INTERVAL_MAX);
             if !has_entries && now < saved_at + interval {
@@ -134,6 +147,47 @@ impl Ageing {
         self.timeline.mark(state.meta().index, now);
         let dates = self.dates.with(self.timeline.ages(now), self.clock.latest(cx));
         Some(self.timeline.to_saved(&dates, self.group, now))
+    }
+
+    fn anchor(&self, cx: &Context) -> Option<Anchor> {
+        self.dates.anchor.filter(|anchor| Some(anchor.boot_id) == cx.boot_id)
+    }
+
+    fn next_anchor(&self, state: &State, cx: &Context) -> Option<Anchor> {
+        let boot_id = cx.boot_id.filter(|_| is_single(state))?;
+        let (anchor, origin) = (self.anchor(cx), cx.origin());
+        if self.has_restarted || !self.dates.marks.is_empty() || state.meta().index < self.loaded {
+            // Dates from before the restart are saved again as they are.
+            return anchor.map(|it| it.follow(origin.min(it.origin)));
+        }
+        Some(anchor.map_or(Anchor::new(boot_id, origin), |it| it.follow(origin)))
+    }
+
+    /// Returns a Unix time in milliseconds that has been reached, also by this origin of the anchor.
+    fn reached_ms(&self, origin: fn(Anchor) -> Duration, cx: &Context) -> Option<u64> {
+        let agreed = self.clock.earliest(cx.now)?;
+        Some(unix_ms(self.anchor(cx).map_or(agreed, |it| agreed.min(origin(it) + cx.now))))
+    }
+
+    /// Warns once if no second clock confirms the length of the outage.
+    fn check_evidence(&mut self, state: &State, cx: &mut Context) {
+        if self.clock.earliest(cx.now).is_none() || !take(&mut self.has_restarted) {
+            return;
+        }
+        let problem = match self.anchor(cx).map(|anchor| anchor.step(cx.origin())) {
+            Some(Some(step)) => format!(
+                "the wall clock was stepped by {:.0} s while this voter was down, so only the \
+                 shorter downtime counts toward times to live; check the time synchronisation",
+                step.as_secs_f64()
+            ),
+            None if is_single(state) && !self.clock.has_company => {
+                "this voter has only its own wall clock to tell which values have expired while it \
+                 was down; start it after time synchronisation, or run three voters"
+                    .to_owned()
+            }
+            _ => return,
+        };
+        cx.emit(Output::Problem(problem));
     }
 
     fn read_clocks(&mut self, state: &State, cx: &Context) {
@@ -148,8 +202,8 @@ impl Ageing {
     }
 
     fn count_outage(&mut self, state: &State, cx: &mut Context) {
-        let reached = self.clock.earliest(cx.now).filter(|_| !self.dates.marks.is_empty());
-        let Some(reached_ms) = reached.map(unix_ms) else { return };
+        let reached_ms = self.reached_ms(|anchor| anchor.origin, cx);
+        let Some(reached_ms) = reached_ms.filter(|_| !self.dates.marks.is_empty()) else { return };
         let age = |(index, at)| (index, reached_ms.saturating_sub(at));
         let ages = take(&mut self.dates.marks).into_iter().map(age).collect();
         self.learn(ages, state, cx.now);
@@ -171,14 +225,18 @@ impl Ageing {
         }
     }
 
-    fn correct(&mut self, state: &mut State, now: Duration) {
+    fn correct(&mut self, state: &mut State, cx: &Context) {
         let Some(after) = self.corrected.take() else { return };
         let evidence = Evidence {
             timeline: &self.timeline,
-            now,
-            unix_ms: self.clock.earliest(now).map(unix_ms),
+            now: cx.now,
+            unix_ms: self.reached_ms(|anchor| anchor.lowest, cx),
             undated: self.dates.undated.unwrap_or(0),
         };
         self.corrected = state.age_values(&after, VALUES_PER_TICK, &evidence);
     }
+}
+
+fn is_single(state: &State) -> bool {
+    state.meta().membership.voters.len() == 1
 }

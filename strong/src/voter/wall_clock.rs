@@ -29,7 +29,7 @@ pub(super) struct WallClock {
     /// Since when this voter's clock has been ahead of the majority's.
     ahead_since: Option<Duration>,
     /// Whether another clock has been read. From then on, this voter's own is not enough.
-    has_company: bool,
+    pub(super) has_company: bool,
     /// Whether a single voter may be about to meet other peers.
     pub(super) is_discovering: bool,
 }
@@ -52,7 +52,7 @@ impl WallClock {
         uptime: Duration,
         cx: &Context,
     ) {
-        let own = Duration::from_micros(cx.wall_us).saturating_sub(cx.now);
+        let own = cx.origin();
         let origin = |link| match link {
             Link::LOCAL => Some(own),
             link => {

@@ -44,8 +44,11 @@ pub(crate) struct Cluster {
     pub(crate) deaf: Vec<char>,
     /// The seconds by which the wall clocks of peers are ahead.
     pub(crate) clock_errors_s: BTreeMap<char, i64>,
+    /// How often the hosts have booted.
+    pub(crate) boots: u128,
     /// Whether peers may log problems.
     pub(crate) has_mistakes: bool,
+    pub(crate) problems: String,
     /// The outputs that end or advance a call.
     pub(crate) outputs: Vec<Output<char>>,
 }
@@ -69,6 +72,7 @@ impl Cluster {
         });
         let mut node =
             Node::new(Config { seed: self.next_id(), voter, bug: None }, self.clock(name));
+        node.set_boot_id(Some(self.boots));
         for (&other, peer) in &mut self.peers {
             if self.apart.contains(&name) == self.apart.contains(&other) {
                 peer.node.handle_connected(name);
@@ -237,7 +241,10 @@ impl Cluster {
                         assert!(write.replace((now.at + self.write_time, next)).is_none())
                     }
                     Output::Info(_) => {}
-                    Output::Problem(problem) => assert!(self.has_mistakes, "{name}: {problem}"),
+                    Output::Problem(problem) => {
+                        assert!(self.has_mistakes, "{name}: {problem}");
+                        self.problems += &problem;
+                    }
                     output => self.outputs.push(output),
                 }
             }

@@ -149,6 +149,54 @@ fn outage_counts_only_once_the_clocks_agree() {
     }
 }
 
+/// Restarts the voter `a` after an hour without any other peer, and returns its warnings.
+fn restart_alone(cluster: &mut Cluster, clock_error_s: i64) -> String {
+    cluster.run_for(3 * SECOND);
+    stop_for(cluster, "a", HOUR);
+    cluster.clock_errors_s.insert('a', clock_error_s);
+    (cluster.apart, cluster.has_mistakes) = (vec!['a'], true);
+    cluster.start('a', "a");
+    cluster.run_for(3 * SECOND);
+    cluster.heal();
+    std::mem::take(&mut cluster.problems)
+}
+
+#[test]
+fn single_voter_ignores_a_step_of_its_clock() {
+    for steps_while_running in [false, true] {
+        let mut cluster = Cluster::new("a");
+        let recovered_at = cluster.now;
+        let undated = put_redis(&mut cluster, "undated", 5 * HOUR);
+        cluster.kill('a');
+        cluster.recover('a', None);
+        cluster.start('a', "a");
+        put(&mut cluster, "short", HOUR + HOUR / 2);
+        assert_eq!(restart_alone(&mut cluster, 0), "");
+        let written_at = cluster.now;
+        put(&mut cluster, "long", 5 * HOUR);
+        if steps_while_running {
+            cluster.clock_errors_s.insert('a', DAY_S);
+        }
+        for warns in [!steps_while_running, false] {
+            let warnings = restart_alone(&mut cluster, DAY_S);
+            assert_expires_at(&mut cluster, key("long"), written_at + 5 * HOUR);
+            assert_expires_at(&mut cluster, undated.clone(), recovered_at + 5 * HOUR);
+            assert!(!cluster.has("short"));
+            assert_eq!(warnings.contains("stepped by 86400 s"), warns, "{warnings}");
+        }
+    }
+}
+
+#[test]
+fn single_voter_reports_an_outage_that_only_its_wall_clock_spans() {
+    let mut cluster = Cluster::new("a");
+    let written_at = cluster.now;
+    put(&mut cluster, "k", 2 * HOUR);
+    cluster.boots += 1;
+    assert!(restart_alone(&mut cluster, 0).contains("its own wall clock"));
+    assert_expires_at(&mut cluster, key("k"), written_at + 2 * HOUR);
+}
+
 #[test]
 fn redis_deadline_survives_a_recovery() {
     for uses_backup in [false, true] {

@@ -53,3 +53,21 @@ fn values_expire_while_the_voter_is_down() {
     let (_agent, mut redis) = start(spec);
     assert_eq!(resp::run::<Vec<String>>(&mut redis, "KEYS *"), ["kept"]);
 }
+
+#[test]
+#[ignore = "needs faketime"]
+fn voter_that_restarts_with_a_fast_clock_keeps_its_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = Agent::start(voter("a", "a", dir.path()));
+    wait_until_healthy(&agent);
+    run(&agent, "set --strong -n config --ttl 1h mode active").succeeds();
+    let skew = [
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
+        ("FAKETIME", "+1d"),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+    ];
+    let agent = Agent::start(agent.kill().env(skew.map(|(name, it)| (name.into(), it.into()))));
+    wait_until_healthy(&agent);
+    run(&agent, "get --strong -n config mode").succeeds();
+    wait_until("the step is reported", TIMEOUT, || agent.log().contains("was stepped by"));
+}
