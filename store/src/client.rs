@@ -8,10 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ExponentialBuilder};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::deadline::WRITE_DEADLINE;
+use crate::key_set::KeySet;
+use crate::replica;
 use crate::store::{Change, Page, Store, StoreError, Stored};
 
 /// Consecutive failures that open a breaker, and the time until it admits a probe.
@@ -27,6 +29,9 @@ const WRITES_MAX: usize = 65_536;
 
 /// Timeout of background calls. They may be slow, but a dead connection must not stop them forever.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Read to learn the state of the store. It need not exist.
+const PROBE_KEYS: &[&[u8]] = &[b"?"];
 
 fn delays() -> impl Iterator<Item = Duration> {
     let delays = ExponentialBuilder::new().with_min_delay(RETRY_DELAY).with_max_times(RETRIES);
@@ -87,6 +92,8 @@ pub(crate) struct StoreClient {
     write_permits: Arc<Semaphore>,
     attempts: AtomicU64,
     failures: AtomicU64,
+    /// The keys that a replica has answered for.
+    pub(crate) replica_reads: watch::Sender<KeySet>,
     /// Reports a transient failure to the mesh.
     pub(crate) on_failure: std::sync::OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
@@ -153,12 +160,17 @@ impl StoreClient {
             write_permits: Arc::new(Semaphore::new(WRITES_MAX)),
             attempts: AtomicU64::new(0),
             failures: AtomicU64::new(0),
+            replica_reads: watch::Sender::default(),
             on_failure: std::sync::OnceLock::new(),
         }
     }
 
     pub(crate) async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
-        self.read(|store| store.get_many(keys)).await
+        let (rows, is_replica) = replica::observe(self.read(|store| store.get_many(keys))).await;
+        if is_replica {
+            self.note_replica_reads(keys.iter().map(|key| key.to_vec()));
+        }
+        rows
     }
 
     pub(crate) async fn scan(
@@ -167,12 +179,31 @@ impl StoreClient {
         from: Option<&[u8]>,
         limit: usize,
     ) -> Result<Page, StoreError> {
-        self.read(|store| store.scan(prefix, from, limit)).await
+        let scan = self.read(|store| store.scan(prefix, from, limit));
+        let (page, is_replica) = replica::observe(scan).await;
+        if let (Ok(page), true) = (&page, is_replica) {
+            self.note_replica_reads(page.entries.iter().map(|(key, _)| key.clone()));
+        }
+        page
+    }
+
+    fn note_replica_reads(&self, keys: impl Iterator<Item = Vec<u8>>) {
+        self.replica_reads.send_modify(|pending| keys.for_each(|key| pending.insert(key)));
+    }
+
+    /// Returns `true` if a server other than a replica responds to a read. Bypasses the breaker.
+    pub(crate) async fn reaches_primary(&self) -> bool {
+        let probe = with_timeout(self.timeout, self.store.get_many(PROBE_KEYS));
+        let (rows, is_replica) = replica::observe(probe).await;
+        !(is_replica || rows.is_err_and(|error| error.is_transient()))
     }
 
     /// Returns `true` if the store responds to a read, even with a permanent error.
     pub(crate) async fn is_reachable(&self) -> bool {
-        !self.get_many(&[b"?"]).await.is_err_and(|error| error.is_transient())
+        !self
+            .read(|store| store.get_many(PROBE_KEYS))
+            .await
+            .is_err_and(|error| error.is_transient())
     }
 
     /// Sends a write, and retries it after transient errors other than a timeout.

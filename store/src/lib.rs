@@ -59,11 +59,13 @@ mod deadline;
 mod file;
 #[cfg(any(feature = "postgres", feature = "redis"))]
 mod follow;
+mod key_set;
 mod memory;
 #[cfg(any(feature = "postgres", feature = "redis"))]
 pub mod presets;
 #[cfg(feature = "redis")]
 mod redis;
+mod replica;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 mod sql;
 mod store;

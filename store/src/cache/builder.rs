@@ -14,7 +14,7 @@ use super::in_doubt::InDoubtTracker;
 use super::order::{Order, Scope};
 use super::rows::{Rows, StoreLoader, TagsFn};
 use super::write_behind::{WriteQueue, Writer};
-use super::{Shared, StoredCache};
+use super::{Shared, StoredCache, replica_reads};
 use crate::client::StoreClient;
 use crate::store::Store;
 
@@ -179,7 +179,10 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
         let writer =
             Writer { client: Arc::clone(client), order, queue: Arc::clone(&queue), in_doubt };
         runtime.spawn(writer.clone().replay((*cache).clone()));
-        let sweep_task = runtime.spawn(sweep(Arc::clone(client), cache.namespace().to_owned()));
+        let tasks = [
+            runtime.spawn(sweep(Arc::clone(client), cache.namespace().to_owned())),
+            runtime.spawn(replica_reads::invalidate(Arc::clone(client), (*cache).clone())),
+        ];
         let sources =
             (Arc::clone(&rows), Arc::clone(&queue), Arc::clone(&differences), Arc::clone(&counts));
         cache.show_figures(move || {
@@ -218,8 +221,7 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
             metrics.extend(counts.metrics());
             metrics
         });
-        let shared =
-            Shared { cache, rows, writer, differences, counts, errors_as_misses, sweep_task };
+        let shared = Shared { cache, rows, writer, differences, counts, errors_as_misses, tasks };
         Ok(StoredCache { shared: Arc::new(shared) })
     }
 }

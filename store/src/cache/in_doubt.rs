@@ -4,7 +4,6 @@
 //! have cached the old value again. Its keys are invalidated once the store responds and has
 //! settled its pending writes. The keys of discarded queued writes are invalidated immediately.
 
-use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
 
@@ -14,11 +13,8 @@ use weft::Cache;
 
 use super::order::Claim;
 use crate::client::{RETRY_AFTER, StoreClient, Write};
+use crate::key_set::KeySet;
 use crate::store::Change;
-
-/// The maximum number of keys that await invalidation. Beyond this, the whole namespace is
-/// invalidated instead.
-const KEYS_MAX: usize = 65_536;
 
 /// Tracks the writes in flight and the keys that they have left in doubt.
 #[derive(Clone, Default)]
@@ -32,37 +28,6 @@ struct State {
     is_resolving: bool,
     /// No more writes will begin.
     is_closed: bool,
-}
-
-/// A bounded set of keys to invalidate.
-#[derive(Clone, Default)]
-pub(super) struct KeySet {
-    keys: BTreeSet<Vec<u8>>,
-    has_overflowed: bool,
-}
-
-impl KeySet {
-    pub(super) fn insert(&mut self, key: Vec<u8>) {
-        self.has_overflowed |= self.keys.len() >= KEYS_MAX;
-        if self.has_overflowed {
-            self.keys.clear();
-        } else {
-            self.keys.insert(key);
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.keys.is_empty() && !self.has_overflowed
-    }
-
-    pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(&self, cache: &Cache<V>) {
-        // This fails only after leaving the mesh, when no invalidation can be published anyway.
-        if self.has_overflowed {
-            let _ = cache.invalidate_all().await;
-        } else if !self.keys.is_empty() {
-            let _ = cache.invalidate_keys(&self.keys).await;
-        }
-    }
 }
 
 impl State {
@@ -129,8 +94,7 @@ impl InDoubtTracker {
             self.0.send_modify(|state| {
                 state.is_resolving = false;
                 if settled.is_err_and(|error| error.is_transient()) {
-                    state.keys.has_overflowed |= keys.has_overflowed;
-                    keys.keys.into_iter().for_each(|key| state.keys.insert(key));
+                    state.keys.merge(keys);
                 }
             });
         }

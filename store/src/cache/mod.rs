@@ -9,6 +9,7 @@
 //! | `write_behind` | The write path and the replay of queued writes |
 //! | `queue` | The contents of the write-behind queue |
 //! | `in_doubt` | Invalidation after writes with an unknown outcome |
+//! | `replica_reads` | Invalidation after reads from a replica |
 //! | `warm_up` | Preloading |
 //! | `compare` | Consistency check |
 //! | `schedule` | Pacing of periodic warm-ups and checks |
@@ -21,6 +22,7 @@ mod in_doubt;
 mod order;
 mod queue;
 mod read;
+mod replica_reads;
 mod rows;
 mod schedule;
 mod warm_up;
@@ -103,12 +105,12 @@ struct Shared<V: Clone + Send + Sync + 'static> {
     counts: Arc<Counts>,
     errors_as_misses: bool,
     /// Aborted when the last handle is dropped.
-    sweep_task: JoinHandle<()>,
+    tasks: [JoinHandle<()>; 2],
 }
 
 impl<V: Clone + Send + Sync + 'static> Drop for Shared<V> {
     fn drop(&mut self) {
-        self.sweep_task.abort();
+        self.tasks.iter().for_each(JoinHandle::abort);
         self.writer.queue.close();
     }
 }

@@ -12,10 +12,11 @@ use tokio::time::{Instant, sleep};
 use weft::Cache;
 
 use super::Saved;
-use super::in_doubt::{InDoubtTracker, KeySet};
+use super::in_doubt::InDoubtTracker;
 use super::order::{Order, wait_for_turn};
 use super::queue::{BATCH_CHANGES_MAX, Batch, Queue, QueuedWrite, size};
 use crate::client::{RETRY_AFTER, StoreClient};
+use crate::key_set::KeySet;
 use crate::store::{Change, StoreError, Stored};
 
 /// Total bytes of queued keys and values.

@@ -14,6 +14,7 @@ use redis::{
 use tokio::time::{Instant, timeout};
 
 use super::errors::is_demotion;
+use crate::replica;
 
 /// How often a connection in use asks for the server's role. Also limits reconnections while an
 /// address keeps leading to a replica.
@@ -51,6 +52,8 @@ struct Link {
 struct Health {
     is_retired: bool,
     was_primary: bool,
+    /// Whether the server tells its role. Every read that fills a cache then asks for it.
+    has_role: bool,
     role_checked: Option<Instant>,
     /// When the first request since the last reply was sent.
     waiting_since: Option<Instant>,
@@ -90,6 +93,7 @@ impl RedisConnection {
             let mut health = link.health();
             health.waiting_since.get_or_insert_with(Instant::now);
             health.role_checked.is_none_or(|checked| checked.elapsed() >= ROLE_CHECK_INTERVAL)
+                || (health.has_role && replica::is_observed())
         };
         // A replica answers reads without an error, so only its role reveals a failover.
         let role = async { if is_check_due { role(connection.clone()).await } else { None } };
@@ -101,6 +105,7 @@ impl RedisConnection {
         if is_check_due {
             health.role_checked = Some(Instant::now());
         }
+        health.has_role |= role.is_some();
         health.was_primary |= role.as_deref() == Some("master");
         let is_replica = role.as_deref() == Some("replica");
         let is_refused = replies.iter().any(|reply| match reply {
@@ -114,6 +119,9 @@ impl RedisConnection {
         if is_replica && health.was_primary {
             let kind = ErrorKind::Server(ServerErrorKind::ReadOnly);
             return Err((kind, "the server has become a read only replica").into());
+        }
+        if is_replica {
+            replica::note_answer();
         }
         Ok(replies)
     }

@@ -4,12 +4,14 @@ use std::any::Any;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use futures_util::future::join;
 use redis::aio::{ConnectionLike, ConnectionManager};
 use redis::cmd;
 use tokio::time::Instant;
 
 use super::RedisStore;
 use super::connection::{ROLE_CHECK_INTERVAL, role};
+use crate::replica;
 
 /// Each reconnection fails the manager's requests in flight, so reads back off to this delay while
 /// the address keeps leading to a replica.
@@ -19,6 +21,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 pub(super) struct History {
     reconnected: Option<Instant>,
     role_checked: Option<Instant>,
+    /// Whether the server tells its role.
+    has_role: bool,
     /// The extra delay between role checks. `None` until the server has been a primary, because a
     /// reader may be meant for a replica.
     backoff: Option<Duration>,
@@ -34,8 +38,20 @@ fn take_turn(last: &mut Option<Instant>, interval: Duration) -> bool {
 }
 
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
-    /// Runs before a read, which a replica would answer without an error.
-    pub(super) async fn check_role(&self) {
+    /// Runs a read, which a replica would answer without an error.
+    pub(super) async fn with_role_check<T>(&self, read: impl Future<Output = T>) -> T {
+        self.check_role().await;
+        if !self.decide(|history| history.has_role && replica::is_observed()) {
+            return read.await;
+        }
+        let (result, role) = join(read, role(self.connection.clone())).await;
+        if role.as_deref() == Some("replica") {
+            replica::note_answer();
+        }
+        result
+    }
+
+    async fn check_role(&self) {
         let is_due = self.decide(|history| {
             let interval = ROLE_CHECK_INTERVAL + history.backoff.unwrap_or_default();
             take_turn(&mut history.role_checked, interval)
@@ -45,6 +61,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
         }
         let Some(role) = role(self.connection.clone()).await else { return };
         let is_demoted = self.decide(|history| {
+            history.has_role = true;
             if role != "replica" {
                 history.backoff = Some(Duration::ZERO);
                 return false;

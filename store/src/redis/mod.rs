@@ -33,7 +33,7 @@ use crate::store::{Change, Page, Store, StoreError, Stored};
 /// A connection counts as silent after two seconds. Reading a foreign key is an error, except
 /// that another hash counts as missing. Deletes and reads keep working at `maxmemory`.
 ///
-/// A read is one pipeline, and a write is one Lua script. After a write with an unknown
+/// A read is one round trip, and a write is one Lua script. After a write with an unknown
 /// outcome, the store keeps a key named `{prefix}~weft-fence:…` for an hour, which rejects that
 /// write if it arrives late. A cache's write also carries its deadline on the server's clock,
 /// unless the server denies `TIME`. Reading that clock adds a round trip to the first write,
@@ -176,7 +176,6 @@ pub(crate) fn escape_glob(bytes: &[u8]) -> Vec<u8> {
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> Store for RedisStore<C> {
     async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
         self.check_server().await.map_err(to_store_error)?;
-        self.check_role().await;
         self.read_values(keys).await.map_err(to_store_error)?.into_iter().collect()
     }
 
@@ -196,7 +195,6 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Store for RedisStore<C> 
         limit: usize,
     ) -> Result<Page, StoreError> {
         self.check_server().await.map_err(to_store_error)?;
-        self.check_role().await;
         self.read_page(prefix, from, limit).await.map_err(to_store_error)
     }
 

@@ -42,7 +42,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
             pipe.cmd("HMGET").arg(&key).arg("value").arg("codec");
             pipe.cmd("HLEN").arg(&key).cmd("PTTL").arg(key);
         }
-        let mut replies = self.query_each(pipe).await?.into_iter();
+        let mut replies = self.with_role_check(self.query_each(pipe)).await?.into_iter();
         let mut values = Vec::with_capacity(keys.len());
         for key in keys {
             let [Some(fields), Some(count), Some(ttl)] = [(); 3].map(|()| replies.next().flatten())

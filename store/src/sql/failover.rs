@@ -28,7 +28,6 @@ struct State {
     probe: Option<Probe>,
     /// The start of the current period, and the connections closed in it.
     closed: Option<(Instant, u32)>,
-    has_warned: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -47,7 +46,6 @@ impl Failover {
     pub(super) async fn has_moved<D: Database, F>(
         &self,
         pool: &Pool<D>,
-        table: &str,
         is_writable: impl FnOnce(Pool<D>) -> F,
     ) -> bool
     where
@@ -71,14 +69,7 @@ impl Failover {
         if found_primary && state().may_close(pool.options().get_max_connections()) {
             return true;
         }
-        let has_warned = std::mem::replace(&mut state().has_warned, true);
-        if !has_warned {
-            tracing::warn!(
-                table,
-                "the store reads from a read-only server, and caches outdated values if that lags; \
-                 give the pool an address that leads to the primary"
-            );
-        }
+        crate::replica::note_answer();
         false
     }
 }

@@ -84,7 +84,7 @@ macro_rules! impl_store {
                         let Ok(mut setup) = Setup::acquire(&pool).await else { return false };
                         matches!(Self::is_read_only(setup.connection()).await, Ok(false))
                     };
-                    self.sessions.failover.has_moved(&self.pool, &self.table, is_writable).await
+                    self.sessions.failover.has_moved(&self.pool, is_writable).await
                 }
 
                 async fn select_page(

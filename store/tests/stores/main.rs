@@ -3,6 +3,7 @@
 mod adapters;
 mod audit;
 mod cluster;
+mod demoted;
 mod file;
 mod follow_postgres;
 mod follow_redis;
