@@ -12,18 +12,22 @@ const PROBE_INTERVAL_MS = 5_000;
 /** The prefix of the lock for a store's stream. The lock for its queue has the store's name. */
 export const STREAM_LOCK = "events:";
 
-/** A leader's answer is the time of its claim, a random text that breaks ties, and its priority. */
-type Message = "probe" | "resigned" | [claimedAt: number, id: string, hasPriority?: boolean];
+/**
+ * A leader's answer is the time of its claim, and a random text that breaks ties. Release 03dc0ac3
+ * omits `isCurrent`.
+ */
+type Message = "probe" | "resigned" | [claimedAt: number, id: string, isCurrent?: true];
 
 /**
- * Calls `lead` whenever this tab becomes the leader, with a signal that ends its turn. A tab with
- * priority replaces a leader without it.
+ * Calls `lead` whenever this tab becomes the leader, with a signal that ends its turn.
+ *
+ * A tab that `isBusy` replaces a leader of release 03dc0ac3. Otherwise it gives way to other tabs.
  */
 export function inOneTab(
   name: string,
   signal: AbortSignal,
   lead: (turn: AbortSignal) => void,
-  hasPriority = false,
+  isBusy?: () => unknown,
 ): void {
   whileActive(signal, async (active) => {
     const id = newId();
@@ -38,14 +42,19 @@ export function inOneTab(
     const post = openChannel<Message>("leader:" + name, active, (message) => {
       if (message === "probe") {
         announce();
+        if (isLeading && isBusy && !isBusy()) {
+          // A new request for the lock waits behind those of the other tabs.
+          (locks ? claim : stepDown)();
+          post("resigned");
+        }
       } else if (message === "resigned") {
         if (!locks && !isLeading) {
           claim();
         }
       } else {
         isAnswered = true;
-        const [otherAt, other, otherHasPriority] = message;
-        if (hasPriority && !otherHasPriority) {
+        const [otherAt, other, isCurrent] = message;
+        if (!isCurrent && isBusy?.()) {
           if (!(locks && isLeading)) {
             claimedAt = Math.max(claimedAt, otherAt);
             claim(true);
@@ -59,7 +68,7 @@ export function inOneTab(
 
     function announce(): void {
       if (isLeading) {
-        post([claimedAt, id, hasPriority]);
+        post([claimedAt, id, true]);
       }
     }
 

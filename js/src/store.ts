@@ -154,13 +154,14 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       });
     }
     // Release 03dc0ac3 runs both tasks under the queue's lock, and holds it even if it can run
-    // neither. Current tabs therefore have priority, but without `send` only until a write.
+    // neither. A current tab therefore takes that lock whenever it can do the work at hand.
+    const isBusy = (): unknown => events || own.state.writes[0];
     if (options.send) {
-      elect(name, period, (signal) => void sendWrites(own, signal).catch(ignore), true);
+      elect(name, period, (signal) => void sendWrites(own, signal).catch(ignore), isBusy);
     } else if (events && !own.state.writes[0]) {
       const idle = childOf(period);
       idle.signal.onabort = observe(() => own.state.writes[0] && idle.abort());
-      elect(name, idle.signal, ignore, true);
+      elect(name, idle.signal, ignore, isBusy);
     }
   }
 

@@ -31,6 +31,7 @@ describe.each([true, false])("with Web Locks: %s", (hasLocks) => {
     ["send", "", RELEASE],
     ["events", "", ""],
     ["events", RELEASE, ""],
+    ["events", "", RELEASE],
   ])("tab without %s (%j) does not block a tab with it (%j)", async (option, theirs, ours) => {
     const site = await Site.start(browser);
     site.verdict = { status: "saved", value: "saved" };
@@ -43,6 +44,18 @@ describe.each([true, false])("with Web Locks: %s", (hasLocks) => {
       .poll(() => (site.ping(), page.evaluate(() => store.status)))
       .toMatchObject({ pendingWrites: 0, live: true });
     expect(site.received).toContain("mine");
+  });
+
+  test("old tab that only reads the stream takes turns with one that only sends", async () => {
+    const site = await Site.start(browser);
+    site.verdict = { status: "saved", value: "saved" };
+    const old = await tabWithout(site, "send", RELEASE);
+    const page = await tabWithout(site, "events", "");
+    await page.evaluate(() => store.mutate("k", "once"));
+    await statusOf(page).toMatchObject({ pendingWrites: 0 });
+    await expect.poll(() => (site.ping(), site.streams.size)).toBe(1);
+    await statusOf(old).toMatchObject({ live: true });
+    expect(site.received).toEqual(["once"]);
   });
 
   test.each(["", "send"])("two releases share one stream (omitted option: %j)", async (option) => {
