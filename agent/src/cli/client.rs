@@ -265,7 +265,10 @@ impl Client {
     pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<ApiResponse, Failure> {
         match self.post_any(path, body) {
             Ok(response) => check_response(response),
-            Err(PostError::NotSent(failure) | PostError::MaybeSent(failure)) => Err(failure),
+            Err(PostError::NotSent(failure)) => Err(failure),
+            Err(PostError::MaybeSent(Failure { code, message })) => {
+                Err(Failure::new(code, format!("{message}; the request may still take effect")))
+            }
         }
     }
 

@@ -230,7 +230,10 @@ impl Guard {
                 "the bearer token does not match the agent's token"
             }
             Some(_) => "a bearer token is required: send `Authorization: Bearer TOKEN`",
-            None => "a bearer token is required, but the agent has none configured",
+            None => {
+                "a bearer token is required, but the agent has none configured; start it with \
+                 --http-token-file"
+            }
         };
         let browser = match access {
             Access::Viewer | Access::ViewerGet => "; to sign in a browser, run `weft dashboard`",
