@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of a test")]
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -277,13 +278,7 @@ fn sink_keeps_a_skip_that_overlaps_the_restart_of_a_candidate() {
 #[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn sink_is_remembered_after_its_log_and_key_request_have_expired() {
     let (mut sim, target) = (Sim::new(1), Troubled::default());
-    let start_roster = |sim: &mut Sim, name: &str| {
-        let peer = sim.start_mesh(Mesh::builder("shop").name(name).seeds(["a:7946", "c:7946"]));
-        let roster = Arc::new(SinkRoster::new(&sim.mesh(peer), &[]));
-        let running = Arc::clone(&roster);
-        sim.mesh(peer).runtime().spawn(async move { running.run().await });
-        (peer, roster)
-    };
+    let start_roster = |sim: &mut Sim, name| start_roster(sim, name, None);
     let (first, roster) = start_roster(&mut sim, "a");
     let (candidate, _sink) = start_candidate(&mut sim, "b", &target);
     sim.run_for(15 * SECOND);
@@ -299,4 +294,65 @@ fn sink_is_remembered_after_its_log_and_key_request_have_expired() {
     sim.run_for(15 * SECOND);
     assert!(has_finding(&sink, "sink_gap") && !has_finding(&sink, "sink_no_cursor"));
     assert_eq!(roster.findings(), []);
+}
+
+fn start_roster(sim: &mut Sim, name: &str, directory: Option<&Path>) -> (PeerAt, Arc<SinkRoster>) {
+    let peer = sim.start_mesh(Mesh::builder("shop").name(name).seeds(["a:7946", "c:7946"]));
+    let directory = directory.map(|it| it.join(name));
+    let roster = Arc::new(SinkRoster::new(&sim.mesh(peer), &[], directory.as_deref()));
+    let running = Arc::clone(&roster);
+    sim.mesh(peer).runtime().spawn(async move { running.run().await });
+    (peer, roster)
+}
+
+#[test]
+fn roster_tells_a_restart_of_the_mesh_from_a_first_start() {
+    for is_roster_first in [true, false] {
+        let (mut sim, target) = (Sim::new(1), Troubled::default());
+        let directory = tempfile::tempdir().unwrap();
+        let start = |sim: &mut Sim| {
+            let (peer, _) = start_roster(sim, "a", Some(directory.path()));
+            sim.run_for(15 * SECOND);
+            peer
+        };
+        let (candidate, sink) = start_candidate(&mut sim, "b", &target);
+        for _ in 0..2 {
+            let peer = start(&mut sim);
+            sim.crash(peer);
+        }
+        assert_eq!(sink.status().gaps, 0);
+        sim.crash(candidate);
+        // No packet of the earlier mesh may reach the next.
+        sim.run_for(SECOND);
+
+        let early = is_roster_first.then(|| start(&mut sim));
+        let (_, sink) = start_candidate(&mut sim, "b", &target);
+        let peer = early.unwrap_or_else(|| start(&mut sim));
+        sim.run_until("the downtime is a gap", 60 * SECOND, |_| has_finding(&sink, "sink_gap"));
+        sim.crash(peer);
+        start(&mut sim);
+        assert_eq!(sink.status().gaps, 1);
+    }
+}
+
+#[test]
+fn roster_that_was_down_forgets_a_retired_sink() {
+    let (mut sim, directory) = (Sim::new(1), tempfile::tempdir().unwrap());
+    let start = |sim: &mut Sim, name| start_roster(sim, name, Some(directory.path()));
+    let [(first, roster), (second, _)] = ["a", "c"].map(|name| start(&mut sim, name));
+    let (candidate, _sink) = start_candidate(&mut sim, "b", &Troubled::default());
+    sim.run_for(15 * SECOND);
+    sim.crash(second);
+    sim.crash(candidate);
+    sim.run_until("the sink is missed", 60 * SECOND, |_| roster.stopped().len() == 1);
+    assert_eq!(sim.block_on(roster.retire("cdn")).unwrap(), 1);
+    let (second, returned) = start(&mut sim, "c");
+    sim.run_for(15 * SECOND);
+    assert_eq!([roster.findings(), returned.findings()], [[], []]);
+
+    sim.crash(first);
+    sim.crash(second);
+    let rosters = ["a", "c"].map(|name| start(&mut sim, name).1);
+    sim.run_for(15 * SECOND);
+    assert_eq!(rosters.map(|it| it.findings()), [[], []]);
 }

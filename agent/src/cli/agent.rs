@@ -142,7 +142,7 @@ async fn run_peer(
         admin.set_resp(move || sidecar::status(&server));
     }
     #[cfg(feature = "brokers")]
-    let sinks = super::sinks::Sinks::start(secrets.sinks, &mut admin).await?;
+    let sinks = super::sinks::Sinks::start(secrets.sinks, dir, &mut admin).await?;
     #[cfg(feature = "brokers")]
     let stop_sinks = sinks.stop();
     #[cfg(not(feature = "brokers"))]

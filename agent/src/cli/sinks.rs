@@ -1,5 +1,6 @@
 //! Runs the agent's sinks, and adds their state to its status and diagnostics.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -21,6 +22,7 @@ impl Sinks {
     /// Starts each sink as a candidate, without waiting for its target.
     pub(super) async fn start(
         builders: Vec<SinkBuilder>,
+        directory: Option<&Path>,
         admin: &mut Admin,
     ) -> Result<Self, Failure> {
         let mut runners = Vec::new();
@@ -32,7 +34,7 @@ impl Sinks {
             runners.push(runner);
         }
         admin.sinks = runners.iter().map(|runner| Box::new(runner.clone()) as _).collect();
-        let roster = Arc::new(SinkRoster::new(admin.mesh(), &runners));
+        let roster = Arc::new(SinkRoster::new(admin.mesh(), &runners, directory));
         let running = Arc::clone(admin.sink_roster.insert(Arc::clone(&roster)));
         // The task ends with the mesh.
         tokio::spawn(async move { running.run().await });

@@ -166,8 +166,8 @@ impl SinkBuilder {
     /// None by default.
     ///
     /// After a restart of all candidates, the runner then delivers what was waiting and reports a
-    /// gap. Without a directory, it can tell that from its first start only if an agent has kept
-    /// the cursor, or the log still has it.
+    /// gap. Without a directory, it can tell that from its first start only if an agent
+    /// remembers the sink, or the log still has its cursor.
     ///
     /// The file is written at exit and every five seconds, or less often for a large backlog. An
     /// unusable one is renamed to `NAME.sink.invalid`.

@@ -1,5 +1,6 @@
 //! Keeps a candidate's state in the shared namespace and in its file, and restores it from them.
 
+use std::mem::take;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,8 @@ pub(super) struct Keeper<'a> {
     history: String,
     /// Whether the shared state did not survive this candidate's restart, which was a gap.
     pub(super) was_interrupted: bool,
+    /// Whether this candidate knows of no earlier run of the sink. A roster may yet remember one.
+    is_first_start: bool,
     /// When the file may be written again.
     file_at: Instant,
     /// Identifies the file's items, unless it must be written anyway.
@@ -54,6 +57,7 @@ impl<'a> Keeper<'a> {
             path: path.map(|directory| directory.join(format!("{name}.sink"))),
             history: history.clone().unwrap_or_else(|| format!("{:016x}", runtime.random())),
             was_interrupted: false,
+            is_first_start: false,
             file_at: runtime.now(),
             in_file: None,
             scanned: None,
@@ -75,14 +79,25 @@ impl<'a> Keeper<'a> {
             Err(problem) => Some(Gap::Missed(problem)),
         };
         let gap = gap.or_else(|| shared.has_stopped_without_cursor().then_some(Gap::Interrupted));
+        keeper.is_first_start = gap.is_none() && history.is_none();
+        let gap = gap.or_else(|| keeper.take_forgotten_run());
         keeper.was_interrupted = gap.is_some();
         gap.into_iter().for_each(|gap| monitor.add(Duration::ZERO, Change::Gap(gap)));
         keeper
     }
 
+    /// Returns a gap if what seemed to be the first start has followed the loss of all state.
+    fn take_forgotten_run(&mut self) -> Option<Gap> {
+        let earlier = self.shared.get::<String>("earlier")?;
+        (earlier != self.history && take(&mut self.is_first_start)).then_some(Gap::Interrupted)
+    }
+
     /// Saves regularly. Never returns.
     pub(super) async fn run(&mut self) {
         loop {
+            if let Some(gap) = self.take_forgotten_run() {
+                self.monitor.add(Duration::ZERO, Change::Gap(gap));
+            }
             if self.monitor.runtime.now() >= self.file_at {
                 self.save_file();
             }

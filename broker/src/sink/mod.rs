@@ -40,6 +40,7 @@ mod redis_keys;
 #[cfg(feature = "redis")]
 mod redis_stream;
 mod roster;
+mod roster_file;
 mod rules;
 #[cfg(feature = "s3")]
 mod s3;

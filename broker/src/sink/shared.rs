@@ -10,6 +10,8 @@
 //! | `route SINK NAMESPACE` | That target, and a digest of its HTTP path |
 //! | `server SINK NAMESPACE` | The server that received the last minute's deliveries |
 //! | `history SINK NAMESPACE` | A random ID, which shows a candidate that this state has survived |
+//! | `earlier SINK NAMESPACE` | The history that a roster remembers from before this state was lost |
+//! | `retired SINK NAMESPACE` | `null`, which tells a roster that was down to forget the sink |
 //!
 //! All values but the first start with the format version `1` and a space. Those after the cursor
 //! continue as JSON, and earlier releases replicate them without reading them.
@@ -38,6 +40,9 @@ pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A candidate that was down for longer restores the keys that were skipped in the meantime.
 const SKIP_RETENTION: Duration = Duration::from_secs(7 * 86_400);
 
+/// The name and namespace of a sink.
+pub(super) type SinkId = (String, String);
+
 /// One sink's part of the shared state.
 pub(super) struct SharedState<'a> {
     mesh: &'a Mesh,
@@ -49,11 +54,11 @@ pub(super) struct SharedState<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteFailed;
 
-fn encode(value: &impl Serialize) -> Vec<u8> {
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
     format!("1 {}", serde_json::json!(value)).into_bytes()
 }
 
-fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
+pub(super) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     serde_json::from_slice(value.strip_prefix(b"1 ")?).ok()
 }
 
@@ -67,7 +72,7 @@ pub(super) fn announce(mesh: &Mesh) -> Option<KeyRequest> {
 }
 
 /// Returns the sink and namespace to which an entry belongs, unless it is a candidate's.
-pub(super) fn owner(key: &[u8]) -> Option<(String, String)> {
+pub(super) fn owner(key: &[u8]) -> Option<SinkId> {
     let mut words = str::from_utf8(key).ok()?.split(' ');
     words.next().filter(|field| *field != "candidate")?;
     Some((words.next()?.to_owned(), words.next()?.to_owned()))

@@ -299,6 +299,24 @@ fn sink_without_a_candidate_is_reported_until_it_is_retired() {
 }
 
 #[test]
+fn sink_without_a_candidate_is_reported_after_the_whole_mesh_restarts() {
+    let (config, directory) = (idle_sink(), tempfile::tempdir().unwrap());
+    let candidate = start("a", &config, None);
+    let spec = || loopback_agent("b").with("--replicated-dir", directory.path().display());
+    let other = Agent::start(spec().with("--seed", candidate.mesh()));
+    wait_until("the agent knows the sink", TIMEOUT, || other.log().contains("monitoring a sink"));
+    drop((other.kill(), candidate.kill()));
+
+    let other = Agent::start(spec());
+    let later = start_plain("c", &other);
+    for agent in [&other, &later] {
+        wait_until("the sink is missed", TIMEOUT, || has_finding(agent, "sink_no_candidate"));
+    }
+    let candidate = start("a", &config, Some(&other));
+    wait_until("the downtime is a gap", TIMEOUT, || has_finding(&candidate, "sink_gap"));
+}
+
+#[test]
 fn candidate_that_returns_without_its_directory_reports_a_gap() {
     let config = idle_sink();
     let other = stop_only_candidate(&config);
