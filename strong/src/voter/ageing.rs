@@ -160,7 +160,7 @@ impl Ageing {
             // Dates from before the restart are saved again as they are.
             return anchor.map(|it| it.follow(origin.min(it.origin)));
         }
-        Some(anchor.map_or(Anchor::new(boot_id, origin), |it| it.follow(origin)))
+        Some(anchor.map_or_else(|| Anchor::new(boot_id, origin), |it| it.follow(origin)))
     }
 
     /// Returns a Unix time in milliseconds that has been reached, also by this origin of the anchor.
