@@ -1,7 +1,7 @@
 //! Relates a single voter's wall clock to the monotonic clock of its host.
 //!
 //! No other voter checks that wall clock. The monotonic clock continues until the host boots again,
-//! so a saved anchor reveals any step that the wall clock has made during a restart.
+//! so a saved anchor measures an outage whatever the wall clock has done in the meantime.
 
 use std::time::Duration;
 
@@ -16,13 +16,15 @@ pub(crate) struct Anchor {
     pub(crate) boot_id: u128,
     /// The origin by which the saved entries are dated.
     pub(crate) origin: Duration,
-    /// The lowest origin during this boot. The deadlines inside Redis keys are never dated again.
-    pub(crate) lowest: Duration,
+    /// The Unix time at which that origin was adopted.
+    pub(crate) since: Duration,
+    /// The first origin of this boot. The deadlines inside Redis keys are never dated again.
+    pub(crate) first: Duration,
 }
 
 impl Anchor {
-    pub(crate) const fn new(boot_id: u128, origin: Duration) -> Self {
-        Self { boot_id, origin, lowest: origin }
+    pub(crate) fn new(boot_id: u128, origin: Duration, now: Duration) -> Self {
+        Self { boot_id, origin, since: origin + now, first: origin }
     }
 
     /// Returns the size of the step that has led to `origin`, if there was one.
@@ -30,7 +32,7 @@ impl Anchor {
         Some(self.origin.abs_diff(origin)).filter(|&step| step > STEP_MIN)
     }
 
-    pub(crate) fn follow(self, origin: Duration) -> Self {
-        self.step(origin).map_or(self, |_| Self { origin, lowest: self.lowest.min(origin), ..self })
+    pub(crate) fn follow(self, origin: Duration, now: Duration) -> Self {
+        self.step(origin).map_or(self, |_| Self { origin, since: origin + now, ..self })
     }
 }

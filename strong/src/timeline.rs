@@ -193,11 +193,11 @@ mod tests {
 
     #[test]
     fn anchor_version_1_follows_the_dates() {
-        let bytes = Bytes::from_static(&[1, 7, 0, 1, 0, 0, 1, 9, 30, 0, 20, 0]);
+        let bytes = Bytes::from_static(&[1, 7, 0, 1, 0, 0, 1, 9, 30, 0, 40, 0, 20, 0]);
         let row = Row::Value(KEY, StoredValue { value: Value { bytes, revision: 0 }, ttl: None });
         let dates = Dates::read_saved(&[(row.key(), row.clone())].into(), 7);
-        let [origin, lowest] = [30, 20].map(Duration::from_secs);
-        assert_eq!(dates.anchor, Some(Anchor { boot_id: 9, origin, lowest }));
+        let [origin, since, first] = [30, 40, 20].map(Duration::from_secs);
+        assert_eq!(dates.anchor, Some(Anchor { boot_id: 9, origin, since, first }));
         assert_eq!(Timeline::default().to_saved(&dates, 7, Duration::ZERO), row);
     }
 

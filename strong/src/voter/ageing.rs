@@ -29,7 +29,7 @@ const VALUES_PER_TICK: usize = 16_384;
 
 pub(super) struct Ageing {
     pub(super) timeline: Timeline,
-    pub(super) clock: WallClock,
+    clock: WallClock,
     /// Its marks are those from the disk that the timeline does not reflect yet.
     dates: Dates,
     /// The last index of the log that was loaded.
@@ -76,6 +76,11 @@ impl Ageing {
         self.dates.undated
     }
 
+    /// Returns the Unix time with which to date an entry, if that is known.
+    pub(super) fn date(&self, cx: &Context) -> Option<Duration> {
+        self.clock.latest(cx).max(self.anchored_time(cx))
+    }
+
     /// Starts again, because a snapshot has replaced the state.
     pub(super) fn restart(&mut self) {
         (self.asked, self.corrected, self.saved_at) = (BTreeSet::new(), Some(Vec::new()), None);
@@ -90,7 +95,10 @@ impl Ageing {
 
     pub(super) fn handle_applied(&mut self, entry: &LogEntry) {
         if entry.index <= self.loaded {
-            self.dates.marks.extend(Change::date_of(&entry.payload).map(|at| (entry.index, at)));
+            // An entry that the anchor's checkpoint lacks may be dated by the origin before it.
+            let since = self.dates.anchor.map_or(0, |anchor| unix_ms(anchor.since));
+            let date = Change::date_of(&entry.payload);
+            self.dates.marks.extend(date.map(|at| (entry.index, at.max(since))));
         }
     }
 
@@ -145,7 +153,7 @@ impl Ageing {
         }
         self.saved_at = Some(now);
         self.timeline.mark(state.meta().index, now);
-        let dates = self.dates.with(self.timeline.ages(now), self.clock.latest(cx));
+        let dates = self.dates.with(self.timeline.ages(now), self.date(cx));
         Some(self.timeline.to_saved(&dates, self.group, now))
     }
 
@@ -153,31 +161,35 @@ impl Ageing {
         self.dates.anchor.filter(|anchor| Some(anchor.boot_id) == cx.boot_id)
     }
 
+    fn anchored_time(&self, cx: &Context) -> Option<Duration> {
+        Some(self.anchor(cx)?.origin.saturating_add(cx.now))
+    }
+
+    /// Returns a time that has been reached, on the scale of the saved dates.
+    fn reached(&self, cx: &Context) -> Option<Duration> {
+        self.anchored_time(cx).or_else(|| self.clock.earliest(cx.now))
+    }
+
     fn next_anchor(&self, state: &State, cx: &Context) -> Option<Anchor> {
-        let boot_id = cx.boot_id.filter(|_| is_single(state))?;
-        let (anchor, origin) = (self.anchor(cx), cx.origin());
+        let (boot_id, anchor) = (cx.boot_id.filter(|_| is_single(state))?, self.anchor(cx));
         if self.has_restarted || !self.dates.marks.is_empty() || state.meta().index < self.loaded {
             // Dates from before the restart are saved again as they are.
-            return anchor.map(|it| it.follow(origin.min(it.origin)));
+            return anchor;
         }
-        Some(anchor.map_or_else(|| Anchor::new(boot_id, origin), |it| it.follow(origin)))
+        let anchor = anchor.unwrap_or_else(|| Anchor::new(boot_id, cx.origin(), cx.now));
+        let origin = self.clock.latest(cx).map(|latest| latest.saturating_sub(cx.now));
+        Some(origin.map_or(anchor, |origin| anchor.follow(origin, cx.now)))
     }
 
-    /// Returns a Unix time in milliseconds that has been reached, also by this origin of the anchor.
-    fn reached_ms(&self, origin: fn(Anchor) -> Duration, cx: &Context) -> Option<u64> {
-        let agreed = self.clock.earliest(cx.now)?;
-        Some(unix_ms(self.anchor(cx).map_or(agreed, |it| agreed.min(origin(it) + cx.now))))
-    }
-
-    /// Warns once if no second clock confirms the length of the outage.
+    /// Warns once if the outage may have been longer or shorter than this voter has counted.
     fn check_evidence(&mut self, state: &State, cx: &mut Context) {
-        if self.clock.earliest(cx.now).is_none() || !take(&mut self.has_restarted) {
+        if self.reached(cx).is_none() || !take(&mut self.has_restarted) {
             return;
         }
-        let problem = match self.anchor(cx).map(|anchor| anchor.step(cx.origin())) {
+        let problem = match self.anchor(cx).map(|it| it.step(cx.origin().max(it.origin))) {
             Some(Some(step)) => format!(
-                "the wall clock was stepped by {:.0} s while this voter was down, so only the \
-                 shorter downtime counts toward times to live; check the time synchronisation",
+                "the wall clock was stepped by {:.0} s while this voter was down, which does not \
+                 count toward times to live; check the time synchronisation",
                 step.as_secs_f64()
             ),
             None if is_single(state) && !self.clock.has_company => {
@@ -202,7 +214,7 @@ impl Ageing {
     }
 
     fn count_outage(&mut self, state: &State, cx: &mut Context) {
-        let reached_ms = self.reached_ms(|anchor| anchor.origin, cx);
+        let reached_ms = self.reached(cx).map(unix_ms);
         let Some(reached_ms) = reached_ms.filter(|_| !self.dates.marks.is_empty()) else { return };
         let age = |(index, at)| (index, reached_ms.saturating_sub(at));
         let ages = take(&mut self.dates.marks).into_iter().map(age).collect();
@@ -227,10 +239,11 @@ impl Ageing {
 
     fn correct(&mut self, state: &mut State, cx: &Context) {
         let Some(after) = self.corrected.take() else { return };
+        let first = self.anchor(cx).map(|anchor| anchor.first.saturating_add(cx.now));
         let evidence = Evidence {
             timeline: &self.timeline,
             now: cx.now,
-            unix_ms: self.reached_ms(|anchor| anchor.lowest, cx),
+            unix_ms: self.clock.earliest(cx.now).map(|it| unix_ms(it.min(first.unwrap_or(it)))),
             undated: self.dates.undated.unwrap_or(0),
         };
         self.corrected = state.age_values(&after, VALUES_PER_TICK, &evidence);

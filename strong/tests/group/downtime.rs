@@ -138,6 +138,7 @@ fn outage_counts_only_once_the_clocks_agree() {
         put(&mut cluster, "k", 3 * HOUR);
         for _ in 0..2 {
             stop_for(&mut cluster, voters, HOUR);
+            cluster.boots += 1;
             cluster.clock_errors_s.insert('a', DAY_S);
             start(&mut cluster, running, voters);
             cluster.run_for(5 * SECOND);
@@ -184,6 +185,45 @@ fn single_voter_ignores_a_step_of_its_clock() {
             assert!(!cluster.has("short"));
             assert_eq!(warnings.contains("stepped by 86400 s"), warns, "{warnings}");
         }
+    }
+}
+
+#[test]
+fn single_voter_counts_every_outage_whatever_its_clock_shows() {
+    for has_company in [false, true] {
+        let mut cluster = Cluster::new("a");
+        cluster.has_mistakes = true;
+        let written_at = cluster.now;
+        put(&mut cluster, "k", 9 * HOUR);
+        for error_s in [DAY_S, 0, -DAY_S, 0] {
+            if has_company {
+                stop_for(&mut cluster, "a", HOUR);
+                cluster.clock_errors_s.insert('a', error_s);
+                cluster.start('a', "a");
+                cluster.run_for(3 * SECOND);
+            } else {
+                restart_alone(&mut cluster, error_s);
+            }
+            assert_expires_at(&mut cluster, key("k"), written_at + 9 * HOUR);
+        }
+    }
+}
+
+#[test]
+fn write_during_a_step_of_the_clock_does_not_expire_early() {
+    for (error_s, delay_ms) in
+        [DAY_S, -DAY_S].into_iter().flat_map(|it| [0, 5, 20].map(|ms| (it, ms)))
+    {
+        let mut cluster = Cluster::new("a");
+        (cluster.has_mistakes, cluster.write_time) = (true, SECOND / 100);
+        cluster.run_for(30 * SECOND);
+        let written_at = cluster.now;
+        cluster.clock_errors_s.extend([('a', error_s), (CLIENT, error_s)]);
+        cluster.run_for(Duration::from_millis(delay_ms));
+        put(&mut cluster, "k", HOUR);
+        stop_for(&mut cluster, "a", SECOND);
+        cluster.start('a', "a");
+        assert!(expiry(&mut cluster, key("k")) >= Some(written_at + HOUR), "{error_s}, {delay_ms}");
     }
 }
 

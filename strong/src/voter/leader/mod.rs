@@ -232,7 +232,7 @@ impl Leader {
             let change = self.leases.poll_change(state.meta(), cx.now);
             self.proposals.extend(change.map(|change| (None, change)));
         }
-        self.propose(consensus, ageing.clock.latest(cx).map(unix_ms), cx);
+        self.propose(consensus, ageing.date(cx).map(unix_ms), cx);
         self.transfers.expire(consensus, cx);
         self.leases.release(state.meta(), cx);
     }
