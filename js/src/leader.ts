@@ -21,13 +21,15 @@ type Message = "probe" | "resigned" | [claimedAt: number, id: string, isCurrent?
 /**
  * Calls `lead` whenever this tab becomes the leader, with a signal that ends its turn.
  *
- * A tab that `isBusy` replaces a leader of release 03dc0ac3. Otherwise it gives way to other tabs.
+ * `work` decides between this tab and one of release 03dc0ac3. If it returns `true`, this tab takes
+ * over at once. If it returns the ID of a task, it takes over when that has waited from one probe
+ * to the next. If it returns nothing, it gives way to other tabs.
  */
 export function inOneTab(
   name: string,
   signal: AbortSignal,
   lead: (turn: AbortSignal) => void,
-  isBusy?: () => unknown,
+  work?: () => true | string | undefined,
 ): void {
   whileActive(signal, async (active) => {
     const id = newId();
@@ -36,13 +38,15 @@ export function inOneTab(
     let isLeading = false;
     let isAnswered = true;
     let claimedAt = 0;
+    /** The work at the last two probes. */
+    let waiting: unknown[] = [];
 
     // This listener runs before the one that closes the channel.
     active.addEventListener("abort", () => isLeading && post("resigned"));
     const post = openChannel<Message>("leader:" + name, active, (message) => {
       if (message === "probe") {
         announce();
-        if (isLeading && isBusy && !isBusy()) {
+        if (isLeading && work && !work()) {
           // A new request for the lock waits behind those of the other tabs.
           (locks ? claim : stepDown)();
           post("resigned");
@@ -54,7 +58,7 @@ export function inOneTab(
       } else {
         isAnswered = true;
         const [otherAt, other, isCurrent] = message;
-        if (!isCurrent && isBusy?.()) {
+        if (!isCurrent && work?.() && (work() === true || work() === waiting[0])) {
           if (!(locks && isLeading)) {
             claimedAt = Math.max(claimedAt, otherAt);
             claim(true);
@@ -105,6 +109,7 @@ export function inOneTab(
         claim(true);
       }
       isAnswered = isLeading;
+      waiting = [waiting[1], work?.()];
       post("probe");
       await sleep(PROBE_INTERVAL_MS, active);
     }

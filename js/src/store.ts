@@ -155,13 +155,13 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     }
     // Release 03dc0ac3 runs both tasks under the queue's lock, and holds it even if it can run
     // neither. A current tab therefore takes that lock whenever it can do the work at hand.
-    const isBusy = (): unknown => events || own.state.writes[0];
+    const work = (): true | string | undefined => !!events || own.state.writes[0]?.id;
     if (options.send) {
-      elect(name, period, (signal) => void sendWrites(own, signal).catch(ignore), isBusy);
+      elect(name, period, (signal) => void sendWrites(own, signal).catch(ignore), work);
     } else if (events && !own.state.writes[0]) {
       const idle = childOf(period);
       idle.signal.onabort = observe(() => own.state.writes[0] && idle.abort());
-      elect(name, idle.signal, ignore, isBusy);
+      elect(name, idle.signal, ignore, work);
     }
   }
 

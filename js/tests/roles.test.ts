@@ -58,6 +58,33 @@ describe.each([true, false])("with Web Locks: %s", (hasLocks) => {
     expect(site.received).toEqual(["once"]);
   });
 
+  test("tab without events does not interrupt an old tab that is sending", async () => {
+    const site = await Site.start(browser);
+    const page = await tabWithout(site, "events", "");
+    const old = await site.open({ commit: RELEASE });
+    if (!hasLocks) {
+      await old.evaluate("delete Navigator.prototype.locks");
+    }
+    // The old tab has a write in flight at every probe, and finishes it after its answer.
+    await old.evaluate(() => {
+      const channel = new BroadcastChannel("leader:weft:notes");
+      const send: typeof options.send = async ({ value }) => {
+        await new Promise(
+          (done) => (channel.onmessage = ({ data }) => data === "probe" || done(0)),
+        );
+        seen.push(value);
+        return { status: "saved", value };
+      };
+      store = weft.createStore({ ...options, send });
+      return store.init("ann");
+    });
+    await statusOf(old).toMatchObject({ live: true });
+    site.verdict = { status: "saved", value: "saved" };
+    await page.evaluate(() => Promise.all([1, 2].map((value) => store.mutate("k", value))));
+    await statusOf(page).toMatchObject({ pendingWrites: 0 });
+    expect([await old.evaluate(() => seen), site.received]).toEqual([[1, 2], []]);
+  });
+
   test.each(["", "send"])("two releases share one stream (omitted option: %j)", async (option) => {
     const site = await Site.start(browser);
     const old = await tabWithout(site, option, RELEASE);
