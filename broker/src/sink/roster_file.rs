@@ -83,6 +83,8 @@ fn read(path: &Path, cluster: &str) -> io::Result<Histories> {
         Err(io::Error::other("a later release wrote it"))
     } else if contents.cluster != cluster {
         Err(io::Error::other("it belongs to another cluster"))
+    } else if contents.sinks.iter().any(|(id, _)| id.0.contains(' ') || id.1.contains(' ')) {
+        Err(io::Error::other("a name contains a space"))
     } else {
         Ok(Histories::from_iter(contents.sinks))
     }
@@ -109,8 +111,12 @@ mod tests {
     fn unusable_file_is_kept() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("sinks.roster");
-        for text in [&FIXTURE[..40], &FIXTURE.replace(":1", ":2"), &FIXTURE.replace("shop", "blog")]
-        {
+        for text in [
+            &FIXTURE[..40],
+            &FIXTURE.replace(":1", ":2"),
+            &FIXTURE.replace("shop", "blog"),
+            &FIXTURE.replace("cdn", "c n"),
+        ] {
             fs::write(&path, text).unwrap();
             assert!(RosterFile::load(directory.path(), "shop").sinks.is_empty());
             assert_eq!(fs::read_to_string(path.with_extension("roster.invalid")).unwrap(), text);
