@@ -10,7 +10,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use async_nats::header::{HeaderMap, NATS_EXPECTED_LAST_SUBJECT_SEQUENCE};
+use async_nats::header::{HeaderMap, NATS_EXPECTED_LAST_SUBJECT_SEQUENCE, NATS_MESSAGE_ID};
 use async_nats::jetstream::context::RequestErrorKind;
 use async_nats::jetstream::publish::PublishAck;
 use async_nats::jetstream::response::Response;
@@ -134,6 +134,11 @@ impl Bucket for KeyValue {
     ) -> Result<Option<u64>, BrokerError> {
         let mut headers = HeaderMap::new();
         headers.insert(NATS_EXPECTED_LAST_SUBJECT_SEQUENCE, expected.to_string());
+        // A replicated stream of NATS 2.9 can accept concurrent writes that expect the same nonzero
+        // revision. It does reject the second of two writes with one ID.
+        if expected != 0 && !self.client.is_server_compatible(2, 10, 0) {
+            headers.insert(NATS_MESSAGE_ID, format!("after-{expected}"));
+        }
         if owner.is_none() {
             headers.insert("KV-Operation", "DEL");
         }
@@ -143,7 +148,7 @@ impl Bucket for KeyValue {
         let conflicts =
             [ErrorCode::STREAM_WRONG_LAST_SEQUENCE, ErrorCode::STREAM_WRONG_LAST_SEQUENCE_CONSTANT];
         match serde_json::from_slice::<Response<PublishAck>>(&reply.payload) {
-            Ok(Response::Ok(ack)) => Ok(Some(ack.sequence)),
+            Ok(Response::Ok(ack)) => Ok((!ack.duplicate).then_some(ack.sequence)),
             Ok(Response::Err { error }) if conflicts.contains(&error.error_code()) => Ok(None),
             Ok(Response::Err { error }) => Err(failed("write to", &self.bucket, error)),
             Err(error) => Err(failed("write to", &self.bucket, error)),

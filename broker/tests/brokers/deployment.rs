@@ -58,7 +58,7 @@ impl Deployment {
         Self::nats_with(&["--jetstream", "--store_dir", "."])
     }
 
-    fn nats_with(arguments: &[&str]) -> Self {
+    pub(crate) fn nats_with(arguments: &[&str]) -> Self {
         let server = Server::nats(&[&["--user", "ann", "--pass", PASSWORD], arguments].concat());
         Self { url: format!("nats://ann:{PASSWORD}@{}", server.addr()), server }
     }

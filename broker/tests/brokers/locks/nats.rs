@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use async_nats::ConnectOptions;
 use async_nats::jetstream::{self, Context, kv};
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use weft_broker::Locks;
-use weft_test_support::wait_until_async;
+use weft_test_support::{ports, wait_until_async};
 
 use super::common::{self, LONG, SHORT, acquire, connect, lose, try_acquire};
 use crate::deployment::{Deployment, PASSWORD};
@@ -104,4 +105,35 @@ async fn server_without_jetstream_is_refused() {
     let nats = Deployment::nats();
     let error = Locks::connect(&nats.url, "shop").await.unwrap_err();
     assert!(error.to_string().contains("--jetstream") && !error.is_transient(), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicated_bucket_grants_a_released_lock_once() {
+    let routes = [(); 3].map(|()| format!("nats://{}", ports::reserve()));
+    let servers = [0, 1, 2].map(|index| {
+        let (own, all) = (&routes[index], routes.join(","));
+        let flags =
+            format!("-js -sd . -n n{index} --cluster_name c --cluster {own} --routes {all}");
+        Deployment::nats_with(&Vec::from_iter(flags.split(' ')))
+    });
+    let config = json!({
+        "name": format!("KV_{BUCKET}"),
+        "subjects": [format!("$KV.{BUCKET}.>")],
+        "max_age": LONG.as_secs() * 1_000_000_000,
+        "max_msgs_per_subject": 1,
+        "num_replicas": 3,
+    });
+    let context = context(&servers[0]).await;
+    wait_until_async("the cluster creates the bucket", TIMEOUT, async || {
+        let reply = context.request(format!("STREAM.CREATE.KV_{BUCKET}"), &config).await;
+        reply.is_ok_and(|reply: Value| reply["config"].is_object())
+    })
+    .await;
+    let clients = join_all(servers.iter().map(|nats| connect(&nats.url, LONG))).await;
+    for round in 0..100 {
+        let guards = join_all(clients.iter().map(|locks| try_acquire(locks, "backup"))).await;
+        let mut holders = Vec::from_iter(guards.into_iter().flatten());
+        assert_eq!(holders.len(), 1, "in round {round}");
+        holders.remove(0).release().await.unwrap();
+    }
 }
