@@ -356,7 +356,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             next = self.store.scan(from, |entry| {
                 let has_lease = entry.tags().first().is_some_and(|&tag| weft_cache::is_lease(tag));
                 // An entry without an age is stale.
-                let is_shared = !self.is_local_key(entry.key());
+                let is_shared = !self.is_local_key(entry.key()) && !self.is_quarantined();
                 if !has_lease && is_shared && entry.age().is_some() {
                     let (key, tags) = (entry.key().to_vec(), entry.tags_of_copy());
                     found.push((key, tags, entry.expires_in(), entry.value().clone()));

@@ -386,7 +386,7 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
                 return request.respond(OVERTAKEN.to_vec());
             }
         }
-        let encoded = found.and_then(|(value, response)| {
+        let encoded = found.filter(|_| !shared.is_quarantined()).and_then(|(value, response)| {
             let has_lease = response.tags.first().is_some_and(|&tag| is_lease(tag));
             let value = self.codec.encode(&value).ok().filter(|_| !has_lease)?;
             Some(ValueResponse { value: &value, ..response }.encode())

@@ -8,12 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ExponentialBuilder};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::deadline::WRITE_DEADLINE;
-use crate::key_set::KeySet;
-use crate::replica;
+use crate::replica::{self, ReplicaReads};
 use crate::store::{Change, Page, Store, StoreError, Stored};
 
 /// Consecutive failures that open a breaker, and the time until it admits a probe.
@@ -92,8 +91,7 @@ pub(crate) struct StoreClient {
     write_permits: Arc<Semaphore>,
     attempts: AtomicU64,
     failures: AtomicU64,
-    /// The keys that a replica has answered for.
-    pub(crate) replica_reads: watch::Sender<KeySet>,
+    pub(crate) replica_reads: ReplicaReads,
     /// Reports a transient failure to the mesh.
     pub(crate) on_failure: std::sync::OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
@@ -160,15 +158,15 @@ impl StoreClient {
             write_permits: Arc::new(Semaphore::new(WRITES_MAX)),
             attempts: AtomicU64::new(0),
             failures: AtomicU64::new(0),
-            replica_reads: watch::Sender::default(),
+            replica_reads: ReplicaReads::default(),
             on_failure: std::sync::OnceLock::new(),
         }
     }
 
     pub(crate) async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
         let (rows, is_replica) = replica::observe(self.read(|store| store.get_many(keys))).await;
-        if is_replica {
-            self.note_replica_reads(keys.iter().map(|key| key.to_vec()));
+        if rows.is_ok() {
+            self.replica_reads.note_read(is_replica, keys.iter().map(|key| key.to_vec()));
         }
         rows
     }
@@ -181,14 +179,11 @@ impl StoreClient {
     ) -> Result<Page, StoreError> {
         let scan = self.read(|store| store.scan(prefix, from, limit));
         let (page, is_replica) = replica::observe(scan).await;
-        if let (Ok(page), true) = (&page, is_replica) {
-            self.note_replica_reads(page.entries.iter().map(|(key, _)| key.clone()));
+        if let Ok(page) = &page {
+            let keys = page.entries.iter().map(|(key, _)| key.clone());
+            self.replica_reads.note_read(is_replica, keys);
         }
         page
-    }
-
-    fn note_replica_reads(&self, keys: impl Iterator<Item = Vec<u8>>) {
-        self.replica_reads.send_modify(|pending| keys.for_each(|key| pending.insert(key)));
     }
 
     /// Returns `true` if a server other than a replica responds to a read. Bypasses the breaker.
@@ -200,10 +195,8 @@ impl StoreClient {
 
     /// Returns `true` if the store responds to a read, even with a permanent error.
     pub(crate) async fn is_reachable(&self) -> bool {
-        !self
-            .read(|store| store.get_many(PROBE_KEYS))
-            .await
-            .is_err_and(|error| error.is_transient())
+        let (rows, _) = replica::observe(self.read(|store| store.get_many(PROBE_KEYS))).await;
+        !rows.is_err_and(|error| error.is_transient())
     }
 
     /// Sends a write, and retries it after transient errors other than a timeout.

@@ -65,6 +65,9 @@ impl StoreError {
 ///
 /// All peers that cache a namespace must reach the same store. Test an implementation with
 /// `weft_store::suite`, which requires the `suite` feature.
+///
+/// A store that wraps a built-in one should await its calls directly, without spawning a task. The
+/// cache then learns which values came from a replica, and invalidates them after a failover.
 #[doc(alias = "backend")]
 pub trait Store: Send + Sync + 'static {
     /// Returns one result per key, in the same order. Missing and expired keys yield `None`.

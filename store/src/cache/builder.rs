@@ -174,6 +174,7 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
         let subject = format!("calls to the store of {}", cache.namespace());
         let error = "it times out or is unavailable; check the store and the network to it";
         client.on_failure.get_or_init(|| Box::new(cache.refusal_counter(subject, error)));
+        client.replica_reads.quarantine.get_or_init(|| cache.quarantine());
         let in_doubt = InDoubtTracker::default();
         runtime.spawn(in_doubt.clone().resolve(Arc::clone(client), (*cache).clone()));
         let writer =

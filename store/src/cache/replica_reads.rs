@@ -3,7 +3,6 @@
 //! Such a server can answer with an old value after its key was invalidated. The keys that it has
 //! answered for are invalidated again once the store reaches a primary.
 
-use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use tokio::time::sleep;
 use weft::Cache;
 
 use crate::client::{RETRY_AFTER, StoreClient};
-use crate::key_set::KeySet;
 
 /// The checks slow down to this interval, because the store may be meant for a replica.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -21,8 +19,8 @@ pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(
     client: Arc<StoreClient>,
     cache: Cache<V>,
 ) {
-    let mut reads = client.replica_reads.subscribe();
-    while reads.wait_for(|keys| !keys.is_empty()).await.is_ok() {
+    loop {
+        client.replica_reads.wait_for_keys().await;
         let mut interval = RETRY_AFTER;
         sleep(interval).await;
         while !client.reaches_primary().await {
@@ -30,14 +28,14 @@ pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(
                 tracing::warn!(
                     namespace = cache.namespace(),
                     "the store reads from a read-only server, and caches outdated values if that \
-                     lags; give it an address that leads to the primary"
+                     lags; give it an address that leads to the primary, or restart this process \
+                     if it has one"
                 );
             }
             interval = (2 * interval).min(CHECK_INTERVAL_MAX);
             sleep(interval).await;
         }
-        let mut keys = KeySet::default();
-        client.replica_reads.send_modify(|pending| keys = take(pending));
-        keys.invalidate(&cache).await;
+        let pending = client.replica_reads.take();
+        pending.keys.invalidate(&cache).await;
     }
 }

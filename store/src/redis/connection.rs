@@ -96,7 +96,7 @@ impl RedisConnection {
                 || (health.has_role && replica::is_observed())
         };
         // A replica answers reads without an error, so only its role reveals a failover.
-        let role = async { if is_check_due { role(connection.clone()).await } else { None } };
+        let role = async { if is_check_due { role(connection.clone()).await.ok()? } else { None } };
         let (replies, role) = join(request(connection.clone()), role).await;
 
         let mut health = link.health();
@@ -158,9 +158,12 @@ async fn connect(find_primary: Arc<FindPrimary>) -> RedisResult<MultiplexedConne
 }
 
 /// Returns the server's role, from Redis 6.2 on. Unlike `ROLE`, `HELLO` needs no permission.
-pub(super) async fn role(mut connection: impl ConnectionLike) -> Option<String> {
-    let mut hello: HashMap<String, Value> = cmd("HELLO").query_async(&mut connection).await.ok()?;
-    redis::from_redis_value(hello.remove("role")?).ok()
+///
+/// Fails only if the server has not replied.
+pub(super) async fn role(mut connection: impl ConnectionLike) -> RedisResult<Option<String>> {
+    let reply = connection.req_packed_command(&cmd("HELLO")).await?;
+    let hello = redis::from_redis_value::<HashMap<String, Value>>(reply).ok();
+    Ok(hello.and_then(|mut hello| redis::from_redis_value(hello.remove("role")?).ok()))
 }
 
 impl ConnectionLike for RedisConnection {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use redis::aio::{ConnectionLike, ConnectionManager};
-use redis::cmd;
+use redis::{RedisResult, cmd};
 use tokio::time::Instant;
 
 use super::RedisStore;
@@ -21,8 +21,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 pub(super) struct History {
     reconnected: Option<Instant>,
     role_checked: Option<Instant>,
-    /// Whether the server tells its role.
-    has_role: bool,
+    /// Whether the server's last reply to `HELLO` had no role.
+    hides_role: bool,
     /// The extra delay between role checks. `None` until the server has been a primary, because a
     /// reader may be meant for a replica.
     backoff: Option<Duration>,
@@ -39,16 +39,30 @@ fn take_turn(last: &mut Option<Instant>, interval: Duration) -> bool {
 
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
     /// Runs a read, which a replica would answer without an error.
-    pub(super) async fn with_role_check<T>(&self, read: impl Future<Output = T>) -> T {
+    pub(super) async fn with_role_check<T>(
+        &self,
+        read: impl Future<Output = RedisResult<T>>,
+    ) -> RedisResult<T> {
         self.check_role().await;
-        if !self.decide(|history| history.has_role && replica::is_observed()) {
+        if !self.decide(|history| !history.hides_role) {
             return read.await;
         }
-        let (result, role) = join(read, role(self.connection.clone())).await;
-        if role.as_deref() == Some("replica") {
+        let (result, may_be_replica) = join(read, self.is_replica()).await;
+        if result.is_ok() && may_be_replica.unwrap_or_else(|_| replica::is_observed()) {
             replica::note_answer();
         }
         result
+    }
+
+    async fn is_replica(&self) -> RedisResult<bool> {
+        let role = role(self.connection.clone()).await?;
+        Ok(self.decide(|history| {
+            history.hides_role = role.is_none();
+            if role.as_deref() == Some("master") {
+                history.backoff = Some(Duration::ZERO);
+            }
+            role.as_deref() == Some("replica")
+        }))
     }
 
     async fn check_role(&self) {
@@ -56,16 +70,10 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
             let interval = ROLE_CHECK_INTERVAL + history.backoff.unwrap_or_default();
             take_turn(&mut history.role_checked, interval)
         });
-        if !is_due {
+        if !is_due || !self.is_replica().await.unwrap_or(false) {
             return;
         }
-        let Some(role) = role(self.connection.clone()).await else { return };
         let is_demoted = self.decide(|history| {
-            history.has_role = true;
-            if role != "replica" {
-                history.backoff = Some(Duration::ZERO);
-                return false;
-            }
             history.backoff =
                 history.backoff.map(|delay| (2 * delay + ROLE_CHECK_INTERVAL).min(BACKOFF_MAX));
             history.backoff.is_some()

@@ -1,14 +1,16 @@
 //! A value that a demoted server has returned leaves the cache once the address leads to a primary.
 
+use futures_util::FutureExt as _;
 use redis::Client;
 use redis::aio::ConnectionManager;
 use sqlx::{MySqlPool, PgPool};
-use weft::{Mesh, Raw};
+use weft::{Json, Mesh, Raw};
 use weft_store::{RedisStore, Store, StoredCache};
 use weft_test_support::ports;
 use weft_test_support::proxy::Proxy;
 
 use crate::adapters::{Sql, eventually, pool, put, redis_command};
+use crate::followers::peers;
 use crate::servers::{Kind, Server};
 
 const KEYS: [&str; 3] = ["before", "fetched", "scanned"];
@@ -26,6 +28,8 @@ async fn check(
 ) {
     store.write(&KEYS.map(|key| put(key, "old"))).await.expect("a write");
     successor.write(&KEYS.map(|key| put(key, "new"))).await.expect("a write");
+    // A cancelled read must not use up the check of the server's role.
+    drop(store.get_many(&[b"before"]).now_or_never());
     let mesh = Mesh::standalone("shop").start().await.expect("a valid name");
     let cache = StoredCache::<String>::builder(mesh.cache_builder("users"), store, Raw).build();
     let cache = cache.expect("a new namespace");
@@ -82,4 +86,29 @@ async fn values_from_demoted_redis_are_invalidated() {
 async fn values_from_demoted_redis_behind_a_manager_are_invalidated() {
     check_redis(async |it| RedisStore::new(ConnectionManager::new(it).await.unwrap(), "app:"))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_from_a_demoted_server_are_neither_shared_nor_saved() {
+    let ((old, new, proxy), peers) = tokio::join!(start(Kind::Redis), peers(2));
+    let keys = Vec::from_iter((0..40).map(|number| number.to_string()));
+    let open = async |mesh: &Mesh, url: String, value| {
+        let store = RedisStore::connect(Client::open(url).unwrap(), "app:").await.unwrap();
+        store.write(&Vec::from_iter(keys.iter().map(|key| put(key, value)))).await.unwrap();
+        let builder = StoredCache::<String>::builder(mesh.cache_builder("rows"), store, Raw);
+        builder.loads(|loads| loads.once_per_cluster(Json)).build().unwrap()
+    };
+    let late = open(&peers[0].mesh, old.url_at(proxy.port()), "old").await;
+    let moved = open(&peers[1].mesh, new.url(), "new").await;
+    late.warm_up().prefix("none").run().await.unwrap();
+    let demote = format!("REPLICAOF 127.0.0.1 {}", ports::reserve().port());
+    redis_command::<()>(&old.url(), &demote).await;
+    for key in &keys {
+        assert_eq!(moved.fetch(key).await.unwrap().as_deref(), Some("new"));
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let save = || late.save_to(directory.path().join("rows"), &Json).unwrap();
+    assert_eq!(save(), 0);
+    proxy.redirect(new.port());
+    eventually("saving resumes", async || late.fetch("0").await.is_ok() && save() > 0).await;
 }
