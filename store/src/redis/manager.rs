@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use redis::aio::{ConnectionLike, ConnectionManager};
-use redis::{RedisResult, cmd};
+use redis::{RedisError, RedisResult, cmd};
 use tokio::time::Instant;
 
 use super::RedisStore;
@@ -17,12 +17,17 @@ use crate::replica;
 /// the address keeps leading to a replica.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
+/// Some proxies close the connection at an unknown command. The store stops asking for the role if
+/// that has happened this often just after a successful read, and `HELLO` has never had a reply.
+const HANG_UPS_MAX: u8 = 2;
+
 #[derive(Default)]
 pub(super) struct History {
     reconnected: Option<Instant>,
     role_checked: Option<Instant>,
-    /// Whether the server's last reply to `HELLO` had no role.
-    hides_role: bool,
+    /// Whether the server's last reply to `HELLO` had a role, if it has ever replied.
+    has_role: Option<bool>,
+    hang_ups: u8,
     /// The extra delay between role checks. `None` until the server has been a primary, because a
     /// reader may be meant for a replica.
     backoff: Option<Duration>,
@@ -44,20 +49,36 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
         read: impl Future<Output = RedisResult<T>>,
     ) -> RedisResult<T> {
         self.check_role().await;
-        if !self.decide(|history| !history.hides_role) {
+        let (result, may_be_replica) = if self.decide(|it| it.has_role == Some(true)) {
+            join(read, self.is_replica()).await
+        } else if self.decide(|it| it.has_role.is_none() && it.hang_ups < HANG_UPS_MAX) {
+            (Ok(read.await?), self.is_replica().await.inspect_err(|error| self.note_failure(error)))
+        } else {
             return read.await;
-        }
-        let (result, may_be_replica) = join(read, self.is_replica()).await;
+        };
         if result.is_ok() && may_be_replica.unwrap_or_else(|_| replica::is_observed()) {
             replica::note_answer();
         }
         result
     }
 
+    fn note_failure(&self, error: &RedisError) {
+        let count = |history: &mut History| {
+            history.hang_ups = history.hang_ups.saturating_add(1);
+            history.hang_ups == HANG_UPS_MAX
+        };
+        if error.is_connection_dropped() && self.decide(count) {
+            tracing::warn!(
+                "the Redis server hangs up at HELLO, so the store cannot tell a replica from the \
+                 primary; make sure that any proxy leads only to the primary"
+            );
+        }
+    }
+
     async fn is_replica(&self) -> RedisResult<bool> {
         let role = role(self.connection.clone()).await?;
         Ok(self.decide(|history| {
-            history.hides_role = role.is_none();
+            history.has_role = Some(role.is_some());
             if role.as_deref() == Some("master") {
                 history.backoff = Some(Duration::ZERO);
             }
@@ -68,7 +89,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
     async fn check_role(&self) {
         let is_due = self.decide(|history| {
             let interval = ROLE_CHECK_INTERVAL + history.backoff.unwrap_or_default();
-            take_turn(&mut history.role_checked, interval)
+            history.has_role.is_some() && take_turn(&mut history.role_checked, interval)
         });
         if !is_due || !self.is_replica().await.unwrap_or(false) {
             return;

@@ -4,6 +4,8 @@ use futures_util::FutureExt as _;
 use redis::Client;
 use redis::aio::ConnectionManager;
 use sqlx::{MySqlPool, PgPool};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
+use tokio::net::{TcpListener, TcpStream};
 use weft::{Json, Mesh, Raw};
 use weft_store::{RedisStore, Store, StoredCache};
 use weft_test_support::ports;
@@ -111,4 +113,34 @@ async fn values_from_a_demoted_server_are_neither_shared_nor_saved() {
     assert_eq!(save(), 0);
     proxy.redirect(new.port());
     eventually("saving resumes", async || late.fetch("0").await.is_ok() && save() > 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manager_works_through_a_proxy_that_hangs_up_on_hello() {
+    let server = Server::start(Kind::Redis).await;
+    let (listener, port) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), server.port());
+    let client = Client::open(server.url_at(listener.local_addr().unwrap().port())).unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut server = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            let ((mut requests, mut to_client), (mut replies, mut to_server)) =
+                (client.split(), server.split());
+            let forward = async {
+                let mut buffer = vec![0; 4_096];
+                while let Ok(len @ 1..) = requests.read(&mut buffer).await
+                    && !String::from_utf8_lossy(&buffer[..len]).contains("HELLO")
+                {
+                    to_server.write_all(&buffer[..len]).await.unwrap();
+                }
+            };
+            tokio::select! {
+                () = forward => {}
+                _ = copy(&mut replies, &mut to_client) => {}
+            }
+        }
+    });
+    let store = RedisStore::new(ConnectionManager::new(client).await.unwrap(), "app:");
+    for _ in 0..20 {
+        store.get_many(&[b"a"]).await.expect("a read");
+    }
 }
