@@ -168,14 +168,16 @@ fn store_layers() -> Vec<Layer> {
     vec![
         layer("store"),
         layer("deadline"),
+        layer("key_set"),
+        layer("replica").only(&["deadline", "key_set"]),
         layer("memory"),
         layer("file").only(&["store"]),
-        layer("redis").only(&["store", "deadline"]),
-        layer("sql").only(&["store"]),
+        layer("redis").only(&["store", "deadline", "replica"]),
+        layer("sql").only(&["store", "replica"]),
         layer("suite").only(&["store", "memory"]),
-        layer("client").only(&["store", "deadline"]),
+        layer("client").only(&["store", "deadline", "replica"]),
         layer("follow").only(&["redis"]),
-        layer("cache").only(&["store", "memory", "client"]),
+        layer("cache").only(&["store", "key_set", "memory", "client"]),
         layer("presets").only(&["redis", "sql", "cache"]),
     ]
 }
@@ -218,6 +220,7 @@ fn strong_layers() -> Vec<Layer> {
         "request",
         "status",
         "row",
+        "anchor",
         "timeline",
         "lineage",
         "disk",
