@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use weft::{CacheBuilder, CacheError, Codec, Digest, LoadingBuilder};
 
@@ -180,10 +181,10 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
         let writer =
             Writer { client: Arc::clone(client), order, queue: Arc::clone(&queue), in_doubt };
         runtime.spawn(writer.clone().replay((*cache).clone()));
-        let tasks = [
-            runtime.spawn(sweep(Arc::clone(client), cache.namespace().to_owned())),
-            runtime.spawn(replica_reads::invalidate(Arc::clone(client), (*cache).clone())),
-        ];
+        let sweep_task = runtime.spawn(sweep(Arc::clone(client), cache.namespace().to_owned()));
+        let (weak, namespace) = ((*cache).downgrade(), cache.namespace().to_owned());
+        let task = replica_reads::invalidate(Arc::clone(client), weak, namespace);
+        rows.replica_task.get_or_init(|| JoinSet::from_iter([task]));
         let sources =
             (Arc::clone(&rows), Arc::clone(&queue), Arc::clone(&differences), Arc::clone(&counts));
         cache.show_figures(move || {
@@ -222,7 +223,8 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
             metrics.extend(counts.metrics());
             metrics
         });
-        let shared = Shared { cache, rows, writer, differences, counts, errors_as_misses, tasks };
+        let shared =
+            Shared { cache, rows, writer, differences, counts, errors_as_misses, sweep_task };
         Ok(StoredCache { shared: Arc::new(shared) })
     }
 }

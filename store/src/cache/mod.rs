@@ -105,12 +105,12 @@ struct Shared<V: Clone + Send + Sync + 'static> {
     counts: Arc<Counts>,
     errors_as_misses: bool,
     /// Aborted when the last handle is dropped.
-    tasks: [JoinHandle<()>; 2],
+    sweep_task: JoinHandle<()>,
 }
 
 impl<V: Clone + Send + Sync + 'static> Drop for Shared<V> {
     fn drop(&mut self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
+        self.sweep_task.abort();
         self.writer.queue.close();
     }
 }

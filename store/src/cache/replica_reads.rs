@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use weft::Cache;
+use weft::WeakCache;
 
 use crate::client::{RETRY_AFTER, StoreClient};
 
@@ -17,7 +17,8 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Runs until it is aborted. It makes its own reads, since a cache with only hits makes none.
 pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(
     client: Arc<StoreClient>,
-    cache: Cache<V>,
+    cache: WeakCache<V>,
+    namespace: String,
 ) {
     loop {
         client.replica_reads.wait_for_keys().await;
@@ -26,7 +27,7 @@ pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(
         while !client.reaches_primary().await {
             if interval == RETRY_AFTER {
                 tracing::warn!(
-                    namespace = cache.namespace(),
+                    namespace,
                     "the store reads from a read-only server, and caches outdated values if that \
                      lags; give it an address that leads to the primary, or restart this process \
                      if it has one"
@@ -35,6 +36,7 @@ pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(
             interval = (2 * interval).min(CHECK_INTERVAL_MAX);
             sleep(interval).await;
         }
+        let Some(cache) = cache.upgrade() else { return };
         let pending = client.replica_reads.take();
         pending.keys.invalidate(&cache).await;
     }

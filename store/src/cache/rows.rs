@@ -1,10 +1,11 @@
 //! Conversion between values and stored rows, and the loader that reads from the store.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use weft::{Answer, Codec, CodecError, EntryOptions, Load, Loader};
 
 use super::write_behind::WriteQueue;
@@ -20,12 +21,20 @@ pub(super) struct Rows<V> {
     codec: Box<dyn Codec<V>>,
     tags: Option<TagsFn<V>>,
     unreadable: AtomicU64,
+    /// Aborted on drop. It is kept here, because handles of the cache can outlive the `StoredCache`.
+    pub(super) replica_task: OnceLock<JoinSet<()>>,
 }
 
 impl<V: 'static> Rows<V> {
     pub(super) fn new(client: StoreClient, codec: impl Codec<V>, tags: Option<TagsFn<V>>) -> Self {
         let client = Arc::new(client);
-        Self { client, codec: Box::new(codec), tags, unreadable: AtomicU64::new(0) }
+        Self {
+            client,
+            codec: Box::new(codec),
+            tags,
+            unreadable: AtomicU64::new(0),
+            replica_task: OnceLock::new(),
+        }
     }
 
     pub(super) const fn client(&self) -> &Arc<StoreClient> {

@@ -144,3 +144,19 @@ async fn manager_works_through_a_proxy_that_hangs_up_on_hello() {
         store.get_many(&[b"a"]).await.expect("a read");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_are_invalidated_in_a_handle_that_outlives_the_stored_cache() {
+    let (old, new, proxy) = start(Kind::Redis).await;
+    redis_command::<()>(&old.url(), "HSET app:a value old codec raw").await;
+    let demote = format!("REPLICAOF 127.0.0.1 {}", ports::reserve().port());
+    redis_command::<()>(&old.url(), &demote).await;
+    let client = Client::open(old.url_at(proxy.port())).unwrap();
+    let store = RedisStore::connect(client, "app:").await.unwrap();
+    let mesh = Mesh::standalone("shop").start().await.unwrap();
+    let builder = StoredCache::<String>::builder(mesh.cache_builder("users"), store, Raw);
+    let cache = (*builder.build().unwrap()).clone();
+    assert_eq!(cache.fetch("a").await.unwrap().as_deref(), Some("old"));
+    proxy.redirect(new.port());
+    eventually("the value is invalidated", async || cache.get("a").is_none()).await;
+}
