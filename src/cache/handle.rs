@@ -165,14 +165,6 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         move || registry.upgrade().iter().for_each(|it| it.note_refusal(&subject, &error))
     }
 
-    /// While the result is upgraded, this cache answers no peer's load and saves no entry. Upgrade
-    /// it before storing a value that only this process knows to be doubtful.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn quarantine(&self) -> std::sync::Weak<()> {
-        Arc::downgrade(&self.shared.quarantine)
-    }
-
     /// Returns a clone of the cached value for `key`, or `None` on a miss.
     ///
     /// This method never waits and never contacts another peer.
@@ -435,7 +427,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             registered_at,
             saved_files: Default::default(),
             shares_loads: AtomicBool::new(false),
-            quarantine: Arc::default(),
+            copy_limits: Default::default(),
             unqueued_changes: AtomicUsize::new(0),
             unshared_invalidation_at: CachePadded::default(),
             custom_metrics,

@@ -43,6 +43,7 @@ mod audit;
 mod builder;
 mod config;
 mod confirm;
+mod copies;
 mod counted;
 mod describe;
 mod digest;
@@ -155,8 +156,7 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     saved_files: saved_files::SavedFiles,
     /// Whether the cache uses cluster-wide single-flight (`once_per_cluster`).
     pub(crate) shares_loads: AtomicBool,
-    /// While it has clones, no value is passed to a peer's load or saved to a file.
-    quarantine: Arc<()>,
+    copy_limits: copies::CopyLimits,
     /// The number of changes that have been applied locally but not yet queued for publishing.
     /// Counted only if `shares_loads` is set.
     pub(crate) unqueued_changes: AtomicUsize,
@@ -169,10 +169,3 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
 }
 
 type MetricsCallback = Box<dyn Fn() -> Vec<Figure> + Send + Sync>;
-
-impl<V: Clone + Send + Sync + 'static> Shared<V> {
-    /// Call this after reading a value, which makes the quarantine that preceded its fill visible.
-    pub(crate) fn is_quarantined(&self) -> bool {
-        Arc::strong_count(&self.quarantine) > 1
-    }
-}

@@ -359,7 +359,8 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
                 let is_shared = !self.is_local_key(entry.key()) && !self.is_quarantined();
                 if !has_lease && is_shared && entry.age().is_some() {
                     let (key, tags) = (entry.key().to_vec(), entry.tags_of_copy());
-                    found.push((key, tags, entry.expires_in(), entry.value().clone()));
+                    let ttl = self.ttl_of_copy(&key, entry.expires_in());
+                    found.push((key, tags, ttl, entry.value().clone()));
                 }
             });
             for (key, tags, ttl, value) in found {

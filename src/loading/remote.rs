@@ -409,7 +409,7 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
             let load_start = now.saturating_sub(age);
             let response = ValueResponse {
                 age: arrived.saturating_sub(load_start),
-                ttl_nanos: entry.expires_in().map_or(UNLIMITED, nanos),
+                ttl_nanos: shared.ttl_of_copy(key, entry.expires_in()).map_or(UNLIMITED, nanos),
                 is_cacheable: true,
                 tags: entry.tags_of_copy(),
                 value: &[],

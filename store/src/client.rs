@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::deadline::WRITE_DEADLINE;
-use crate::replica::{self, ReplicaReads};
+use crate::replica::{self, ReplicaReads, Source};
 use crate::store::{Change, Page, Store, StoreError, Stored};
 
 /// Consecutive failures that open a breaker, and the time until it admits a probe.
@@ -84,6 +84,7 @@ impl<S: Store> DynStore for S {
 pub(crate) struct StoreClient {
     store: Box<dyn DynStore>,
     fences_writes: bool,
+    reads_in_task: bool,
     /// The timeout of each attempt.
     pub(crate) timeout: Duration,
     /// Indexed by [`Operation`].
@@ -152,6 +153,7 @@ impl StoreClient {
     pub(crate) fn new(store: impl Store, timeout: Duration) -> Self {
         Self {
             fences_writes: store.fences_writes(),
+            reads_in_task: store.reads_in_task(),
             store: Box::new(store),
             timeout,
             breakers: Mutex::default(),
@@ -164,9 +166,10 @@ impl StoreClient {
     }
 
     pub(crate) async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
-        let (rows, is_replica) = replica::observe(self.read(|store| store.get_many(keys))).await;
+        let read = self.read(|store| store.get_many(keys));
+        let (rows, source) = replica::trace(self.reads_in_task, read).await;
         if rows.is_ok() {
-            self.replica_reads.note_read(is_replica, keys.iter().map(|key| key.to_vec()));
+            self.replica_reads.note_read(source, keys.iter().map(|key| key.to_vec()));
         }
         rows
     }
@@ -178,19 +181,19 @@ impl StoreClient {
         limit: usize,
     ) -> Result<Page, StoreError> {
         let scan = self.read(|store| store.scan(prefix, from, limit));
-        let (page, is_replica) = replica::observe(scan).await;
+        let (page, source) = replica::trace(self.reads_in_task, scan).await;
         if let Ok(page) = &page {
             let keys = page.entries.iter().map(|(key, _)| key.clone());
-            self.replica_reads.note_read(is_replica, keys);
+            self.replica_reads.note_read(source, keys);
         }
         page
     }
 
-    /// Returns `true` if a server other than a replica responds to a read. Bypasses the breaker.
-    pub(crate) async fn reaches_primary(&self) -> bool {
-        let probe = with_timeout(self.timeout, self.store.get_many(PROBE_KEYS));
-        let (rows, is_replica) = replica::observe(probe).await;
-        !(is_replica || rows.is_err_and(|error| error.is_transient()))
+    /// Returns the server that responds to a read, if any does. Bypasses the breaker.
+    pub(crate) async fn probe_source(&self) -> Option<Source> {
+        let probe = async { with_timeout(self.timeout, self.store.get_many(PROBE_KEYS)).await };
+        let (rows, source) = replica::trace(self.reads_in_task, probe).await;
+        (!rows.is_err_and(|error| error.is_transient())).then_some(source)
     }
 
     /// Returns `true` if the store responds to a read, even with a permanent error.

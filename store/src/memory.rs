@@ -151,4 +151,8 @@ impl Store for MemoryStore {
         self.lock().remove_expired();
         Ok(())
     }
+
+    fn reads_in_task(&self) -> bool {
+        true
+    }
 }

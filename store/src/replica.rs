@@ -1,8 +1,8 @@
 //! Tracks the reads that a replica has answered, also through custom stores that wrap ours.
 
 use std::cell::Cell;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 
 use tokio::sync::watch;
@@ -13,6 +13,19 @@ tokio::task_local! {
     static HAS_ANSWERED: Cell<bool>;
 }
 
+/// Counts a replica's answers outside the task of a cache's read. A wrapper that hands the result
+/// to that task also publishes the count, hence `Relaxed`.
+static STRAY_ANSWERS: AtomicU64 = AtomicU64::new(0);
+
+/// The server that has answered a read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Primary,
+    Replica,
+    /// A replica answered another task in the meantime, which a custom store may have spawned.
+    Unknown,
+}
+
 /// The reads of one cache.
 #[derive(Default)]
 pub(crate) struct ReplicaReads {
@@ -21,6 +34,7 @@ pub(crate) struct ReplicaReads {
     /// `Relaxed`.
     has_met_primary: AtomicBool,
     pub(crate) quarantine: OnceLock<Weak<()>>,
+    pub(crate) probation: OnceLock<Weak<()>>,
 }
 
 /// The keys that a replica has answered for.
@@ -29,16 +43,22 @@ pub(crate) struct Pending {
     pub(crate) keys: KeySet,
     /// Keeps the values in this process. Copies elsewhere would stay if it ended first.
     quarantine: Option<Arc<()>>,
+    /// Limits the life of such copies instead, where there may have been no failover.
+    probation: Option<Arc<()>>,
 }
 
 impl ReplicaReads {
-    pub(crate) fn note_read(&self, is_replica: bool, keys: impl Iterator<Item = Vec<u8>>) {
-        if !is_replica {
+    pub(crate) fn note_read(&self, source: Source, keys: impl Iterator<Item = Vec<u8>>) {
+        if source == Source::Primary {
             return self.has_met_primary.store(true, Relaxed);
         }
         self.pending.send_modify(|pending| {
             keys.for_each(|key| pending.keys.insert(key));
-            if self.has_met_primary.load(Relaxed) && !pending.keys.is_empty() {
+            if pending.keys.is_empty() {
+                return;
+            }
+            pending.probation = self.probation.get().and_then(Weak::upgrade);
+            if source == Source::Replica && self.has_met_primary.load(Relaxed) {
                 pending.quarantine = self.quarantine.get().and_then(Weak::upgrade);
             }
         });
@@ -55,20 +75,23 @@ impl ReplicaReads {
 }
 
 /// Marks the current read as answered by a replica or a demoted primary.
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
+#[cfg(any(test, feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
 pub(crate) fn note_answer() {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-    let is_write = crate::deadline::WRITE_DEADLINE.try_with(|_| ()).is_ok();
-    let is_tracked = HAS_ANSWERED.try_with(|flag| flag.set(true)).is_ok();
-    if !(is_tracked || is_write || HAS_WARNED.swap(true, Relaxed)) {
+    if HAS_ANSWERED.try_with(|flag| flag.set(true)).is_ok() {
+        return;
+    }
+    STRAY_ANSWERS.fetch_add(1, Relaxed);
+    if !HAS_WARNED.swap(true, Relaxed) {
         tracing::warn!(
-            "a read-only server has answered a store, and no cache will invalidate what it returned; \
-             give the store the primary's address, and call a wrapped store without spawning a task"
+            "a read-only server has answered a store outside a cache's task, so caches on custom \
+             stores will reload what they read at the same time; give the store the primary's \
+             address, and call a wrapped store without spawning a task"
         );
     }
 }
 
-/// Returns whether the current call is a read by a cache.
+/// Returns whether the current call is a read that can be marked.
 #[cfg(feature = "redis")]
 pub(crate) fn is_observed() -> bool {
     HAS_ANSWERED.try_with(|_| ()).is_ok()
@@ -77,4 +100,18 @@ pub(crate) fn is_observed() -> bool {
 /// Runs `read`, and also returns whether it was marked.
 pub(crate) async fn observe<T>(read: impl Future<Output = T>) -> (T, bool) {
     HAS_ANSWERED.scope(Cell::new(false), async { (read.await, HAS_ANSWERED.with(Cell::get)) }).await
+}
+
+/// Runs a cache's `read`, and also returns its source.
+pub(crate) async fn trace<T>(reads_in_task: bool, read: impl Future<Output = T>) -> (T, Source) {
+    let strays = STRAY_ANSWERS.load(Relaxed);
+    let (result, is_marked) = observe(read).await;
+    let source = if is_marked {
+        Source::Replica
+    } else if reads_in_task || STRAY_ANSWERS.load(Relaxed) == strays {
+        Source::Primary
+    } else {
+        Source::Unknown
+    };
+    (result, source)
 }

@@ -66,8 +66,8 @@ impl StoreError {
 /// All peers that cache a namespace must reach the same store. Test an implementation with
 /// `weft_store::suite`, which requires the `suite` feature.
 ///
-/// A store that wraps a built-in one should await its calls directly, without spawning a task. The
-/// cache then learns which values came from a replica, and invalidates them after a failover.
+/// A store that wraps a built-in one should await its calls directly, without spawning a task.
+/// Otherwise the cache cannot tell exactly which values came from a replica, and reloads more.
 #[doc(alias = "backend")]
 pub trait Store: Send + Sync + 'static {
     /// Returns one result per key, in the same order. Missing and expired keys yield `None`.
@@ -126,5 +126,11 @@ pub trait Store: Send + Sync + 'static {
     /// order. By default, only the caches of one namespace in one mesh do.
     fn write_scope(&self) -> Option<String> {
         None
+    }
+
+    /// Returns `true` if no read is passed to a built-in store in another task.
+    #[doc(hidden)]
+    fn reads_in_task(&self) -> bool {
+        false
     }
 }

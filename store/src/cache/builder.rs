@@ -176,6 +176,7 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
         let error = "it times out or is unavailable; check the store and the network to it";
         client.on_failure.get_or_init(|| Box::new(cache.refusal_counter(subject, error)));
         client.replica_reads.quarantine.get_or_init(|| cache.quarantine());
+        client.replica_reads.probation.get_or_init(|| cache.probation());
         let in_doubt = InDoubtTracker::default();
         runtime.spawn(in_doubt.clone().resolve(Arc::clone(client), (*cache).clone()));
         let writer =

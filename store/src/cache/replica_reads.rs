@@ -6,13 +6,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use weft::WeakCache;
 
 use crate::client::{RETRY_AFTER, StoreClient};
+use crate::replica::Source;
 
 /// The checks slow down to this interval, because the store may be meant for a replica.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// Another store's reads from a replica can hide every answer of the primary. Keys wait this long
+/// for one, which keeps a cache that is meant for a replica useful.
+const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Runs until it is aborted. It makes its own reads, since a cache with only hits makes none.
 pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(
@@ -22,16 +27,19 @@ pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(
 ) {
     loop {
         client.replica_reads.wait_for_keys().await;
-        let mut interval = RETRY_AFTER;
+        let (started, mut interval) = (Instant::now(), RETRY_AFTER);
         sleep(interval).await;
-        while !client.reaches_primary().await {
-            if interval == RETRY_AFTER {
-                tracing::warn!(
+        loop {
+            match client.probe_source().await {
+                Some(Source::Primary) => break,
+                Some(Source::Unknown) if started.elapsed() >= UNKNOWN_WAIT_MAX => break,
+                Some(Source::Replica) | None if interval == RETRY_AFTER => tracing::warn!(
                     namespace,
                     "the store reads from a read-only server, and caches outdated values if that \
-                     lags; give it an address that leads to the primary, or restart this process \
-                     if it has one"
-                );
+                     lags; set `repeat_after` if it should use a replica, or else give it an \
+                     address that leads to the primary and restart this process"
+                ),
+                _ => {}
             }
             interval = (2 * interval).min(CHECK_INTERVAL_MAX);
             sleep(interval).await;

@@ -211,6 +211,10 @@ impl Store for FileStore {
     fn write_scope(&self) -> Option<String> {
         Some(format!("file:{}", self.shared.folder.display()))
     }
+
+    fn reads_in_task(&self) -> bool {
+        true
+    }
 }
 
 impl fmt::Debug for FileStore {

@@ -52,7 +52,7 @@ struct Link {
 struct Health {
     is_retired: bool,
     was_primary: bool,
-    /// Whether the server tells its role. Every read that fills a cache then asks for it.
+    /// Whether the server tells its role. Every read of values then asks for it.
     has_role: bool,
     role_checked: Option<Instant>,
     /// When the first request since the last reply was sent.
@@ -120,7 +120,7 @@ impl RedisConnection {
             let kind = ErrorKind::Server(ServerErrorKind::ReadOnly);
             return Err((kind, "the server has become a read only replica").into());
         }
-        if is_replica {
+        if is_replica && replica::is_observed() {
             replica::note_answer();
         }
         Ok(replies)

@@ -1,6 +1,7 @@
 //! Makes an application's `ConnectionManager` leave a demoted primary.
 
 use std::any::Any;
+use std::mem::replace;
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -28,9 +29,10 @@ pub(super) struct History {
     /// Whether the server's last reply to `HELLO` had a role, if it has ever replied.
     has_role: Option<bool>,
     hang_ups: u8,
-    /// The extra delay between role checks. `None` until the server has been a primary, because a
-    /// reader may be meant for a replica.
-    backoff: Option<Duration>,
+    was_primary: bool,
+    is_info_refused: bool,
+    /// The extra delay between role checks.
+    backoff: Duration,
 }
 
 /// Returns `true`, and restarts the interval, if it has passed since `last`.
@@ -54,9 +56,11 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
         } else if self.decide(|it| it.has_role.is_none() && it.hang_ups < HANG_UPS_MAX) {
             (Ok(read.await?), self.is_replica().await.inspect_err(|error| self.note_failure(error)))
         } else {
-            return read.await;
+            // A `RedisConnection` asks for the role itself.
+            let (result, is_replica) = replica::observe(read).await;
+            (result, Ok(is_replica))
         };
-        if result.is_ok() && may_be_replica.unwrap_or_else(|_| replica::is_observed()) {
+        if result.is_ok() && may_be_replica.unwrap_or(true) {
             replica::note_answer();
         }
         result
@@ -80,7 +84,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
         Ok(self.decide(|history| {
             history.has_role = Some(role.is_some());
             if role.as_deref() == Some("master") {
-                history.backoff = Some(Duration::ZERO);
+                (history.was_primary, history.backoff) = (true, Duration::ZERO);
             }
             role.as_deref() == Some("replica")
         }))
@@ -88,20 +92,39 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
 
     async fn check_role(&self) {
         let is_due = self.decide(|history| {
-            let interval = ROLE_CHECK_INTERVAL + history.backoff.unwrap_or_default();
+            let interval = ROLE_CHECK_INTERVAL + history.backoff;
             history.has_role.is_some() && take_turn(&mut history.role_checked, interval)
         });
         if !is_due || !self.is_replica().await.unwrap_or(false) {
             return;
         }
         let is_demoted = self.decide(|history| {
-            history.backoff =
-                history.backoff.map(|delay| (2 * delay + ROLE_CHECK_INTERVAL).min(BACKOFF_MAX));
-            history.backoff.is_some()
+            history.backoff = (2 * history.backoff + ROLE_CHECK_INTERVAL).min(BACKOFF_MAX);
+            history.was_primary
         });
-        if is_demoted {
+        // A reader that started on a replica may be meant for it, and stays while that replicates.
+        if is_demoted || self.has_lost_its_primary().await {
             self.leave_replica().await;
         }
+    }
+
+    async fn has_lost_its_primary(&self) -> bool {
+        if self.decide(|history| history.is_info_refused) {
+            return false;
+        }
+        let mut connection = self.connection.clone();
+        let info = cmd("INFO").arg("replication").query_async::<String>(&mut connection).await;
+        if let Err(error) = &info
+            && matches!(error.code(), Some("NOPERM" | "ERR"))
+            && self.decide(|history| !replace(&mut history.is_info_refused, true))
+        {
+            tracing::warn!(
+                %error,
+                "the store cannot tell whether its Redis replica still replicates, and stays on it; \
+                 allow INFO and restart this process, or use `RedisStore::connect`"
+            );
+        }
+        info.is_ok_and(|info| info.contains("master_link_status:down"))
     }
 
     /// A manager reconnects only after losing its connection, so the server is asked to close it.

@@ -210,6 +210,10 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Store for RedisStore<C> 
     fn write_scope(&self) -> Option<String> {
         Some(self.shared.scope.clone())
     }
+
+    fn reads_in_task(&self) -> bool {
+        true
+    }
 }
 
 impl<C> std::fmt::Debug for RedisStore<C> {

@@ -223,6 +223,10 @@ macro_rules! impl_store {
                 fn write_scope(&self) -> Option<String> {
                     self.sessions.scope.clone()
                 }
+
+                fn reads_in_task(&self) -> bool {
+                    true
+                }
             }
         };
     };

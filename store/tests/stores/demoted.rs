@@ -1,5 +1,8 @@
 //! A value that a demoted server has returned leaves the cache once the address leads to a primary.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
 use redis::Client;
 use redis::aio::ConnectionManager;
@@ -7,7 +10,7 @@ use sqlx::{MySqlPool, PgPool};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpStream};
 use weft::{Json, Mesh, Raw};
-use weft_store::{RedisStore, Store, StoredCache};
+use weft_store::{Change, Page, RedisStore, Store, StoreError, Stored, StoredCache};
 use weft_test_support::ports;
 use weft_test_support::proxy::Proxy;
 
@@ -145,18 +148,116 @@ async fn manager_works_through_a_proxy_that_hangs_up_on_hello() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn values_are_invalidated_in_a_handle_that_outlives_the_stored_cache() {
+async fn check_start_on_demoted_redis<S: Store>(open: impl AsyncFn(Client) -> S) {
     let (old, new, proxy) = start(Kind::Redis).await;
-    redis_command::<()>(&old.url(), "HSET app:a value old codec raw").await;
+    for key in ["a", "b"] {
+        redis_command::<()>(&old.url(), &format!("HSET app:{key} value old codec raw")).await;
+    }
     let demote = format!("REPLICAOF 127.0.0.1 {}", ports::reserve().port());
     redis_command::<()>(&old.url(), &demote).await;
-    let client = Client::open(old.url_at(proxy.port())).unwrap();
-    let store = RedisStore::connect(client, "app:").await.unwrap();
+    let store = open(Client::open(old.url_at(proxy.port())).unwrap()).await;
     let mesh = Mesh::standalone("shop").start().await.unwrap();
     let builder = StoredCache::<String>::builder(mesh.cache_builder("users"), store, Raw);
     let cache = (*builder.build().unwrap()).clone();
-    assert_eq!(cache.fetch("a").await.unwrap().as_deref(), Some("old"));
+    for key in ["a", "b"] {
+        assert_eq!(cache.fetch(key).await.unwrap().as_deref(), Some("old"));
+    }
     proxy.redirect(new.port());
-    eventually("the value is invalidated", async || cache.get("a").is_none()).await;
+    for key in ["a", "b"] {
+        eventually("the value is invalidated", async || cache.get(key).is_none()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_are_invalidated_in_a_handle_that_outlives_the_stored_cache() {
+    check_start_on_demoted_redis(async |it| RedisStore::connect(it, "app:").await.unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manager_that_started_on_a_demoted_server_leaves_it() {
+    let open = async |it| RedisStore::new(ConnectionManager::new(it).await.unwrap(), "app:");
+    check_start_on_demoted_redis(open).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manager_keeps_its_connection_to_a_working_replica() {
+    let (primary, replica, _) = start(Kind::Redis).await;
+    let info = async |section| redis_command::<String>(&replica.url(), section).await;
+    redis_command::<()>(&replica.url(), &format!("REPLICAOF 127.0.0.1 {}", primary.port())).await;
+    eventually("it replicates", async || info("INFO").await.contains("link_status:up")).await;
+    let manager = ConnectionManager::new(Client::open(replica.url()).unwrap()).await.unwrap();
+    let id = async || redis::cmd("CLIENT").arg("ID").query_async::<u64>(&mut manager.clone()).await;
+    let (before, store) = (id().await.unwrap(), RedisStore::new(manager.clone(), "app:"));
+    for _ in 0..3 {
+        store.get_many(&[b"a"]).await.expect("a read");
+    }
+    assert_eq!(id().await.unwrap(), before);
+}
+
+struct Spawning<S>(Arc<S>);
+
+impl<S: Store> Store for Spawning<S> {
+    async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
+        let (store, keys) =
+            (Arc::clone(&self.0), Vec::from_iter(keys.iter().map(|it| it.to_vec())));
+        let read =
+            async move { store.get_many(&Vec::from_iter(keys.iter().map(Vec::as_slice))).await };
+        tokio::spawn(read).await.unwrap()
+    }
+
+    async fn write(&self, changes: &[Change]) -> Result<(), StoreError> {
+        self.0.write(changes).await
+    }
+
+    async fn scan(
+        &self,
+        prefix: &[u8],
+        from: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Page, StoreError> {
+        self.0.scan(prefix, from, limit).await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_that_a_wrapper_read_in_another_task_are_invalidated() {
+    let open = async |it| Spawning(Arc::new(RedisStore::connect(it, "app:").await.unwrap()));
+    check_start_on_demoted_redis(open).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_from_a_cache_that_started_on_a_replica_expire() {
+    let (server, peers) = tokio::join!(Server::start(Kind::Redis), peers(2));
+    let demote = format!("REPLICAOF 127.0.0.1 {}", ports::reserve().port());
+    redis_command::<()>(&server.url(), "HSET app:saved value old codec raw").await;
+    let store = RedisStore::connect(Client::open(server.url()).unwrap(), "app:").await.unwrap();
+    let keys = Vec::from_iter((0..60).map(|number| number.to_string()));
+    store.write(&Vec::from_iter(keys.iter().map(|key| put(key, "old")))).await.unwrap();
+    redis_command::<()>(&server.url(), &demote).await;
+    let reader = StoredCache::<String>::builder(peers[0].mesh.cache_builder("rows"), store, Raw);
+    let reader = reader.loads(|loads| loads.once_per_cluster(Json)).build().unwrap();
+    let empty = weft_store::MemoryStore::default();
+    let other = StoredCache::<String>::builder(peers[1].mesh.cache_builder("rows"), empty, Raw);
+    let other = other.loads(|loads| loads.once_per_cluster(Json)).build().unwrap();
+    let expires = |cache: &weft::Cache<Option<String>>, key| {
+        cache.describe(key).expires_in.is_some_and(|it| it <= Duration::from_secs(600))
+    };
+
+    reader.warm_up().run().await.unwrap();
+    let mut shared = 0;
+    for key in &keys {
+        let is_copy = other.fetch(key).await.unwrap().is_some();
+        assert_eq!(expires(&other, key.as_str()), is_copy);
+        shared += usize::from(is_copy);
+    }
+    assert!(shared > 0, "a cache that may be meant for a replica shares its loads");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("rows");
+    reader.save_to(&file, &Json).unwrap();
+    let mesh = Mesh::builder("shop").bind("127.0.0.1:0".parse().unwrap()).resume(&file);
+    let mesh = mesh.seed(peers[0].mesh.status().addr.to_string()).start().await.unwrap();
+    let restored = mesh.cache("rows").unwrap();
+    restored.restore_from(&file, Json).await.unwrap();
+    assert!(expires(&restored, "saved"));
+    assert_eq!(reader.describe("saved").expires_in, None);
 }

@@ -134,4 +134,8 @@ impl Store for Faulty {
     fn write_scope(&self) -> Option<String> {
         self.state().scope.clone()
     }
+
+    fn reads_in_task(&self) -> bool {
+        true
+    }
 }

@@ -5,6 +5,7 @@ mod errors;
 mod faulty;
 mod order;
 mod repeats;
+mod replica;
 mod schedule;
 
 use std::sync::atomic::Ordering::SeqCst;
@@ -97,6 +98,10 @@ impl Store for Handle {
             hook();
         }
         page
+    }
+
+    fn reads_in_task(&self) -> bool {
+        true
     }
 }
 
