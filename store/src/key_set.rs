@@ -33,12 +33,23 @@ impl KeySet {
         self.keys.is_empty() && !self.has_overflowed
     }
 
-    pub(crate) async fn invalidate<V: Clone + Send + Sync + 'static>(&self, cache: &Cache<V>) {
-        // This fails only after leaving the mesh, when no invalidation can be published anyway.
+    pub(crate) fn invalidate_locally<V: Clone + Send + Sync + 'static>(&self, cache: &Cache<V>) {
         if self.has_overflowed {
+            let _ = cache.invalidate_all().local();
+        }
+        for key in &self.keys {
+            // This fails only for a key that the cache cannot hold.
+            let _ = cache.invalidate(key).local();
+        }
+    }
+
+    pub(crate) async fn invalidate<V: Clone + Send + Sync + 'static>(&self, cache: &Cache<V>) {
+        // One key that is too long, which a scan can return, fails the whole batch.
+        if self.has_overflowed
+            || (!self.is_empty() && cache.invalidate_keys(&self.keys).await.is_err())
+        {
+            // This fails only after leaving the mesh, when nothing can be published anyway.
             let _ = cache.invalidate_all().await;
-        } else if !self.keys.is_empty() {
-            let _ = cache.invalidate_keys(&self.keys).await;
         }
     }
 }

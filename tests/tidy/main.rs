@@ -169,7 +169,7 @@ fn store_layers() -> Vec<Layer> {
         layer("store"),
         layer("deadline"),
         layer("key_set"),
-        layer("replica").only(&["deadline", "key_set"]),
+        layer("replica").only(&["key_set"]),
         layer("memory"),
         layer("file").only(&["store"]),
         layer("redis").only(&["store", "deadline", "replica"]),
@@ -177,7 +177,7 @@ fn store_layers() -> Vec<Layer> {
         layer("suite").only(&["store", "memory"]),
         layer("client").only(&["store", "deadline", "replica"]),
         layer("follow").only(&["redis"]),
-        layer("cache").only(&["store", "key_set", "memory", "client"]),
+        layer("cache").only(&["store", "key_set", "replica", "memory", "client"]),
         layer("presets").only(&["redis", "sql", "cache"]),
     ]
 }

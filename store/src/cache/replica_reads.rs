@@ -29,23 +29,28 @@ pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(
         client.replica_reads.wait_for_keys().await;
         let (started, mut interval) = (Instant::now(), RETRY_AFTER);
         sleep(interval).await;
-        loop {
+        let has_moved = loop {
             match client.probe_source().await {
-                Some(Source::Primary) => break,
-                Some(Source::Unknown) if started.elapsed() >= UNKNOWN_WAIT_MAX => break,
+                Some(Source::Primary) => break true,
+                Some(Source::Unknown) if started.elapsed() >= UNKNOWN_WAIT_MAX => break false,
                 Some(Source::Replica) | None if interval == RETRY_AFTER => tracing::warn!(
                     namespace,
                     "the store reads from a read-only server, and caches outdated values if that \
                      lags; set `repeat_after` if it should use a replica, or else give it an \
-                     address that leads to the primary and restart this process"
+                     address that leads to the primary"
                 ),
                 _ => {}
             }
             interval = (2 * interval).min(CHECK_INTERVAL_MAX);
             sleep(interval).await;
-        }
+        };
         let Some(cache) = cache.upgrade() else { return };
         let pending = client.replica_reads.take();
-        pending.keys.invalidate(&cache).await;
+        if has_moved {
+            pending.keys.invalidate(&cache).await;
+        } else {
+            // Every peer may do this periodically, and their copies of these values expire anyway.
+            pending.keys.invalidate_locally(&cache);
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! Makes an application's `ConnectionManager` leave a demoted primary.
 
 use std::any::Any;
-use std::mem::replace;
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -18,6 +17,11 @@ use crate::replica;
 /// the address keeps leading to a replica.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
+/// A manager that has only led to replicas may be meant for them, or have started during a failover.
+/// Only a new connection tells. These delays make that five reconnections in the first day.
+const REPLICA_BACKOFF_MIN: Duration = Duration::from_secs(15);
+const REPLICA_BACKOFF_FACTOR: u32 = 8;
+
 /// Some proxies close the connection at an unknown command. The store stops asking for the role if
 /// that has happened this often just after a successful read, and `HELLO` has never had a reply.
 const HANG_UPS_MAX: u8 = 2;
@@ -30,9 +34,21 @@ pub(super) struct History {
     has_role: Option<bool>,
     hang_ups: u8,
     was_primary: bool,
-    is_info_refused: bool,
     /// The extra delay between role checks.
     backoff: Duration,
+}
+
+impl History {
+    /// Delays the next role check, after one has found a replica. Returns whether to reconnect.
+    fn back_off(&mut self) -> bool {
+        let reconnects = self.was_primary || !self.backoff.is_zero();
+        self.backoff = if self.was_primary {
+            (2 * self.backoff + ROLE_CHECK_INTERVAL).min(BACKOFF_MAX)
+        } else {
+            (REPLICA_BACKOFF_FACTOR * self.backoff).max(REPLICA_BACKOFF_MIN)
+        };
+        reconnects
+    }
 }
 
 /// Returns `true`, and restarts the interval, if it has passed since `last`.
@@ -95,36 +111,13 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
             let interval = ROLE_CHECK_INTERVAL + history.backoff;
             history.has_role.is_some() && take_turn(&mut history.role_checked, interval)
         });
-        if !is_due || !self.is_replica().await.unwrap_or(false) {
-            return;
-        }
-        let is_demoted = self.decide(|history| {
-            history.backoff = (2 * history.backoff + ROLE_CHECK_INTERVAL).min(BACKOFF_MAX);
-            history.was_primary
-        });
-        // A reader that started on a replica may be meant for it, and stays while that replicates.
-        if is_demoted || self.has_lost_its_primary().await {
+        if is_due && self.is_replica().await.unwrap_or(false) && self.decide(History::back_off) {
+            tracing::warn!(
+                "reconnecting a ConnectionManager that leads to a replica, which fails its requests \
+                 in flight; `RedisStore::connect` gives the store a connection of its own"
+            );
             self.leave_replica().await;
         }
-    }
-
-    async fn has_lost_its_primary(&self) -> bool {
-        if self.decide(|history| history.is_info_refused) {
-            return false;
-        }
-        let mut connection = self.connection.clone();
-        let info = cmd("INFO").arg("replication").query_async::<String>(&mut connection).await;
-        if let Err(error) = &info
-            && matches!(error.code(), Some("NOPERM" | "ERR"))
-            && self.decide(|history| !replace(&mut history.is_info_refused, true))
-        {
-            tracing::warn!(
-                %error,
-                "the store cannot tell whether its Redis replica still replicates, and stays on it; \
-                 allow INFO and restart this process, or use `RedisStore::connect`"
-            );
-        }
-        info.is_ok_and(|info| info.contains("master_link_status:down"))
     }
 
     /// A manager reconnects only after losing its connection, so the server is asked to close it.
@@ -141,5 +134,20 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
     fn decide(&self, rule: impl FnOnce(&mut History) -> bool) -> bool {
         (&self.connection as &dyn Any).is::<ConnectionManager>()
             && rule(&mut self.shared.manager.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manager_on_a_replica_reconnects_five_times_in_a_day() {
+        let (mut history, mut now, mut times) = (History::default(), 0, Vec::new());
+        while now < 86_400 {
+            times.extend(history.back_off().then_some(now));
+            now += history.backoff.as_secs();
+        }
+        assert_eq!(times, [15, 135, 1_095, 8_775, 70_215]);
     }
 }

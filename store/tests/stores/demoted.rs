@@ -180,18 +180,23 @@ async fn manager_that_started_on_a_demoted_server_leaves_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn manager_keeps_its_connection_to_a_working_replica() {
-    let (primary, replica, _) = start(Kind::Redis).await;
-    let info = async |section| redis_command::<String>(&replica.url(), section).await;
-    redis_command::<()>(&replica.url(), &format!("REPLICAOF 127.0.0.1 {}", primary.port())).await;
-    eventually("it replicates", async || info("INFO").await.contains("link_status:up")).await;
-    let manager = ConnectionManager::new(Client::open(replica.url()).unwrap()).await.unwrap();
-    let id = async || redis::cmd("CLIENT").arg("ID").query_async::<u64>(&mut manager.clone()).await;
-    let (before, store) = (id().await.unwrap(), RedisStore::new(manager.clone(), "app:"));
-    for _ in 0..3 {
-        store.get_many(&[b"a"]).await.expect("a read");
-    }
-    assert_eq!(id().await.unwrap(), before);
+async fn manager_that_started_on_a_working_replica_follows_its_address() {
+    let (old, new, proxy) = start(Kind::Redis).await;
+    redis_command::<()>(&old.url(), &format!("REPLICAOF 127.0.0.1 {}", new.port())).await;
+    let info = async || redis_command::<String>(&old.url(), "INFO").await;
+    eventually("it replicates", async || info().await.contains("link_status:up")).await;
+    redis_command::<()>(&old.url(), "ACL SETUSER default -@dangerous").await;
+    let manager = ConnectionManager::new(Client::open(old.url_at(proxy.port())).unwrap()).await;
+    let store = RedisStore::new(manager.unwrap(), "app:");
+    let mesh = Mesh::standalone("shop").start().await.unwrap();
+    let cache = StoredCache::<String>::builder(mesh.cache_builder("users"), store, Raw).build();
+    let cache = cache.unwrap();
+    redis_command::<()>(&new.url(), "HSET app:a value old codec raw").await;
+    eventually("it is cached", async || cache.warm_up().run().await.is_ok_and(|it| it.read == 1))
+        .await;
+    assert!(cache.get("a").is_some());
+    proxy.redirect(new.port());
+    eventually("the value is invalidated", async || cache.get("a").is_none()).await;
 }
 
 struct Spawning<S>(Arc<S>);
