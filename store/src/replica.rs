@@ -91,7 +91,7 @@ pub(crate) fn note_answer() {
     }
 }
 
-/// Returns whether the current call is a read that can be marked.
+/// Returns whether the current call runs inside [`observe`].
 #[cfg(feature = "redis")]
 pub(crate) fn is_observed() -> bool {
     HAS_ANSWERED.try_with(|_| ()).is_ok()

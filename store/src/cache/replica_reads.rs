@@ -15,8 +15,8 @@ use crate::replica::Source;
 /// The checks slow down to this interval, because the store may be meant for a replica.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// Another store's reads from a replica can hide every answer of the primary. Keys wait this long
-/// for one, which keeps a cache that is meant for a replica useful.
+/// While another store keeps reading from a replica, every probe can return [`Source::Unknown`].
+/// The keys are invalidated anyway after this time, which is long enough to keep the cache useful.
 const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Runs until it is aborted. It makes its own reads, since a cache with only hits makes none.

@@ -18,7 +18,7 @@ use crate::replica;
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// A manager that has only led to replicas may be meant for them, or have started during a failover.
-/// Only a new connection tells. These delays make that five reconnections in the first day.
+/// Only reconnecting reveals which. With these delays, it reconnects five times in its first day.
 const REPLICA_BACKOFF_MIN: Duration = Duration::from_secs(15);
 const REPLICA_BACKOFF_FACTOR: u32 = 8;
 
@@ -29,17 +29,18 @@ const HANG_UPS_MAX: u8 = 2;
 #[derive(Default)]
 pub(super) struct History {
     reconnected: Option<Instant>,
-    role_checked: Option<Instant>,
+    last_turn: Option<Instant>,
     /// Whether the server's last reply to `HELLO` had a role, if it has ever replied.
     has_role: Option<bool>,
     hang_ups: u8,
+    is_replica: bool,
     was_primary: bool,
-    /// The extra delay between role checks.
+    /// The extra delay between the turns at which a read may reconnect.
     backoff: Duration,
 }
 
 impl History {
-    /// Delays the next role check, after one has found a replica. Returns whether to reconnect.
+    /// Delays the next turn, and returns whether to reconnect at this one.
     fn back_off(&mut self) -> bool {
         let reconnects = self.was_primary || !self.backoff.is_zero();
         self.backoff = if self.was_primary {
@@ -66,7 +67,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
         &self,
         read: impl Future<Output = RedisResult<T>>,
     ) -> RedisResult<T> {
-        self.check_role().await;
+        self.leave_replica_if_due().await;
         let (result, may_be_replica) = if self.decide(|it| it.has_role == Some(true)) {
             join(read, self.is_replica()).await
         } else if self.decide(|it| it.has_role.is_none() && it.hang_ups < HANG_UPS_MAX) {
@@ -102,16 +103,18 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
             if role.as_deref() == Some("master") {
                 (history.was_primary, history.backoff) = (true, Duration::ZERO);
             }
-            role.as_deref() == Some("replica")
+            history.is_replica = role.as_deref() == Some("replica");
+            history.is_replica
         }))
     }
 
-    async fn check_role(&self) {
+    /// Uses the last known role, because a read that was cancelled while asking would waste a turn.
+    async fn leave_replica_if_due(&self) {
         let is_due = self.decide(|history| {
             let interval = ROLE_CHECK_INTERVAL + history.backoff;
-            history.has_role.is_some() && take_turn(&mut history.role_checked, interval)
+            history.is_replica && take_turn(&mut history.last_turn, interval) && history.back_off()
         });
-        if is_due && self.is_replica().await.unwrap_or(false) && self.decide(History::back_off) {
+        if is_due {
             tracing::warn!(
                 "reconnecting a ConnectionManager that leads to a replica, which fails its requests \
                  in flight; `RedisStore::connect` gives the store a connection of its own"
@@ -123,10 +126,15 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
     /// A manager reconnects only after losing its connection, so the server is asked to close it.
     pub(super) async fn leave_replica(&self) {
         if self.decide(|history| take_turn(&mut history.reconnected, ROLE_CHECK_INTERVAL)) {
-            // The `PING` fails, which starts the reconnection.
-            for command in ["QUIT", "PING"] {
-                let _ = cmd(command).exec_async(&mut self.connection.clone()).await;
-            }
+            let mut connection = self.connection.clone();
+            let reconnect = async move {
+                // The `PING` fails, which starts the reconnection.
+                for command in ["QUIT", "PING"] {
+                    let _ = cmd(command).exec_async(&mut connection).await;
+                }
+            };
+            // The task continues if the caller is cancelled.
+            let _ = tokio::spawn(reconnect).await;
         }
     }
 

@@ -120,8 +120,8 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
     ///
     /// The connection must be cheap to clone, and its own timeouts apply: those of
     /// `redis::aio::ConnectionManager` default to 500 ms. The store makes a `ConnectionManager`
-    /// reconnect when its primary is demoted, but cannot replace one that has gone silent. The
-    /// server is checked on first use.
+    /// reconnect when it leads to a replica, which fails its other requests in flight. It cannot
+    /// replace one that has gone silent. The server is checked on first use.
     pub fn new(connection: C, prefix: impl AsRef<[u8]>) -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         Self::with_server(connection, prefix.as_ref(), &NEXT_ID.fetch_add(1, Relaxed).to_string())

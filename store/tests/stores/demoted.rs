@@ -199,6 +199,24 @@ async fn manager_that_started_on_a_working_replica_follows_its_address() {
     eventually("the value is invalidated", async || cache.get("a").is_none()).await;
 }
 
+#[tokio::test]
+async fn cancelled_reads_do_not_keep_a_manager_on_a_replica() {
+    let (old, new, proxy) = start(Kind::Redis).await;
+    let demote = format!("REPLICAOF 127.0.0.1 {}", ports::reserve().port());
+    redis_command::<()>(&old.url(), &demote).await;
+    let client = Client::open(old.url_at(proxy.port())).unwrap();
+    let manager = ConnectionManager::new(client).await.unwrap();
+    let store = RedisStore::new(manager.clone(), "app:");
+    proxy.redirect(new.port());
+    store.get_many(&[b"a"]).await.expect("a read");
+    eventually("the manager reaches the primary", async || {
+        drop(store.get_many(&[b"a"]).now_or_never());
+        let info = redis::cmd("INFO").query_async::<String>(&mut manager.clone()).await;
+        info.is_ok_and(|info| info.contains("role:master"))
+    })
+    .await;
+}
+
 struct Spawning<S>(Arc<S>);
 
 impl<S: Store> Store for Spawning<S> {
