@@ -1,4 +1,7 @@
 //! PostgreSQL primaries and standbys on loopback, with or without root.
+//!
+//! `POSTGRES_BIN` names the directory of the server's programs. The default is the newest version
+//! that Debian has installed, and then the `PATH`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -93,11 +96,20 @@ fn prepare(mut initialize: Command, directory: &Path, port: u16) -> Command {
 }
 
 /// Returns a command for one of PostgreSQL's programs, which Debian installs outside the `PATH`.
-fn program(name: &str) -> Command {
+///
+/// Under root, the program runs as `nobody`.
+pub fn program(name: &str) -> Command {
+    if let Some(directory) = std::env::var_os("POSTGRES_BIN").filter(|value| !value.is_empty()) {
+        return unprivileged(&Path::new(&directory).join(name));
+    }
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let debian = versions.map(|version| version.path().join("bin").join(name));
     let found = debian.filter(|path| path.exists()).max();
-    let mut command = Command::new(found.unwrap_or_else(|| PathBuf::from(name)));
+    unprivileged(&found.unwrap_or_else(|| PathBuf::from(name)))
+}
+
+fn unprivileged(program: &Path) -> Command {
+    let mut command = Command::new(program);
     if geteuid().is_root() {
         command.uid(NOBODY).gid(NOBODY);
     }
