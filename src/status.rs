@@ -22,6 +22,8 @@ pub use weft_proto::time::Times;
 #[doc(hidden)]
 pub use crate::finding::code;
 pub use crate::region_traffic::RegionTraffic;
+#[doc(hidden)]
+pub use crate::station::sources;
 pub use crate::types::Figure;
 pub use crate::view::{
     BrokerStatus, Family, Finding, Flushes, Health, HealthRules, HorizonStatus, InvalidHealthRules,

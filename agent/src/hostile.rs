@@ -1,4 +1,4 @@
-//! Fuzz targets for the agent's parsers: configuration, HTTP requests and key files.
+//! Fuzz targets for the agent's parsers: configuration, HTTP requests, key files and sources.
 //!
 //! [`targets`] also returns those of [`weft::hostile`], which describes the properties checked.
 
@@ -25,6 +25,8 @@ pub fn targets() -> Vec<Target> {
         Target { name: "config", make: || Box::new(check_text) },
         Target { name: "http", make: || Box::new(request_target()) },
         Target { name: "key-file", make: || Box::new(key_file) },
+        #[cfg(feature = "postgres")]
+        Target { name: "source", make: || Box::new(weft_store::source::fuzz) },
     ];
     let resp_targets = weft_resp::hostile::TARGETS.iter().copied();
     weft::hostile::targets().chain(resp_targets).chain(agent_targets).collect()

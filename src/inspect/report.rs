@@ -135,7 +135,7 @@ pub struct LinkSummary {
 #[serde(default)]
 #[non_exhaustive]
 pub struct RoleSummary {
-    /// The service: `raft`, `redis`, `broker`, `link broker`, or `sink` followed by a name.
+    /// The service: `raft`, `redis`, `broker`, `link broker`, or `sink` or `source` with a name.
     pub service: String,
     /// The peer's role, such as `leader` or `follower`.
     pub role: String,

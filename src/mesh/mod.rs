@@ -619,6 +619,9 @@ impl Mesh {
     /// Returns the number of streams that were ended. This is zero if the peer is live or unknown,
     /// left gracefully or was already forgotten.
     ///
+    /// `peer` can also be the name in a `source_unfollowed` finding. That ends the finding on every
+    /// peer, and counts as one.
+    ///
     /// # Errors
     ///
     /// Returns [`InvalidName`] if `peer` is not a valid peer name.

@@ -108,4 +108,9 @@ impl Surroundings for Io {
     fn facts(&self, name: &str) -> BTreeMap<String, String> {
         self.directory.metadata(name)
     }
+
+    fn set_fact(&self, key: &str, value: &str) {
+        // The other peers pass the entry on if this one has no capacity.
+        let _ = self.directory.set(key, value);
+    }
 }

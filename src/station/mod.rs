@@ -11,6 +11,7 @@ mod handle;
 mod keys;
 mod observer;
 mod paths;
+pub mod sources;
 mod view;
 mod watchers;
 
@@ -35,6 +36,7 @@ use self::handle::{COMMANDS_MAX, Command};
 pub(crate) use self::handle::{Capacities, KeyCommand, Running, Shared, ShutdownGuard};
 use self::keys::KeyChanges;
 use self::observer::{Observed, Observer};
+use self::sources::SourceRoster;
 use self::watchers::Watchers;
 use crate::finding::code;
 use crate::log;
@@ -84,6 +86,9 @@ pub(crate) trait Surroundings {
     fn facts(&self, _name: &str) -> BTreeMap<String, String> {
         BTreeMap::new()
     }
+
+    /// Sets an entry of this peer's metadata, if it fits.
+    fn set_fact(&self, _key: &str, _value: &str) {}
 }
 
 /// A peer, and everything that connects it to the handles of its mesh.
@@ -107,6 +112,7 @@ pub(crate) struct Station {
     /// The latest processes whose names were taken over although they may be running, and when.
     displaced: Vec<(Identity, Instant)>,
     diagnostics: Diagnostics,
+    sources: SourceRoster,
     started_at: Instant,
     /// Since when this peer has been able to look for others.
     searching_since: Instant,
@@ -140,6 +146,7 @@ impl Station {
             name_conflict: None,
             displaced: Vec::new(),
             diagnostics: Diagnostics::default(),
+            sources: SourceRoster::default(),
             started_at: now.at,
             searching_since: now.at,
             confirmed: false,
@@ -357,6 +364,7 @@ impl Station {
                 let was_unmet =
                     self.shared.registry.unmet_members().remove(peer.as_str()).is_some();
                 let forgotten = self.peer.node.forget_peer(time, &peer).max(was_unmet.into());
+                let forgotten = forgotten.max(self.sources.retire(peer.as_str()).into());
                 if forgotten > 0 {
                     log::warn!(%peer, forgotten, "peer forgotten by an operator");
                     self.view_stale = true;
@@ -432,7 +440,8 @@ impl Station {
         let interval = if read && self.view_stale { VIEW_INTERVAL } else { UNREAD_VIEW_INTERVAL };
         // Timers change the state too, which a reader must see although no packet arrives.
         let stale = (read || self.view_stale).then(|| self.view_published_at + interval);
-        stale.into_iter().chain(self.diagnostics.deadline(self.searching_since)).min()
+        let diagnostics = self.diagnostics.deadline(self.searching_since);
+        [stale, diagnostics, self.sources.deadline()].into_iter().flatten().min()
     }
 
     pub(crate) fn is_view_due(&self, now: Instant) -> bool {

@@ -26,13 +26,17 @@ const STREAMS_LISTED_MAX: usize = 1_024;
 const LONG_ABSENCE: Duration = Duration::from_secs(55 * 60);
 
 impl Station {
-    pub(super) fn build_view(&self, now: Now, surroundings: &dyn Surroundings) -> View {
+    pub(super) fn build_view(&mut self, now: Now, surroundings: &dyn Surroundings) -> View {
         let members: Vec<Member> = self
             .peer
             .node
             .members()
             .map(|(identity, state)| self.member(identity, state, surroundings))
             .collect();
+        let live = members.iter().filter(|member| member.state.is_live());
+        for (key, value) in self.sources.update(now.at, live.map(|it| (&*it.name, &it.facts))) {
+            surroundings.set_fact(&key, &value);
+        }
         let (absent, metrics) = (self.absent_members(now), self.metrics(surroundings));
         let findings = self.findings(now, &members, &absent, surroundings);
         let status = Status { findings, ..self.status(now, &members, surroundings) };

@@ -80,6 +80,9 @@ pub use cache::{
 pub use file::FileStore;
 #[cfg(feature = "redis")]
 pub use follow::follow_redis;
+#[cfg(feature = "source")]
+#[doc(hidden)]
+pub use follow::source;
 #[cfg(feature = "postgres")]
 pub use follow::{follow_postgres, follow_postgres_tables};
 pub use memory::MemoryStore;

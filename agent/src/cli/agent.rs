@@ -1,4 +1,5 @@
-//! `weft agent`: runs one peer, its admin API and optionally a Redis-protocol server and sinks.
+//! `weft agent`: runs one peer, its admin API and optionally a Redis-protocol server, sinks and
+//! sources.
 //!
 //! Startup loads the configuration, starts logging, binds the TCP ports and starts the mesh. Any
 //! failure prints one line and sets the exit code. A signal, `weft leave` or a fatal error starts the
@@ -57,6 +58,7 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// also take comma-separated lists; write \, for a comma within an item.
 ///
 /// Sinks, which forward invalidations to external caches, are `[[sink]]` tables in the file.
+/// Sources, which turn changes in PostgreSQL into invalidations, are `[[source]]` tables.
 ///
 /// With --resp, a shutdown first lets the clients of blocking pops finish with their items. It then
 /// closes that address, finishes the commands in flight and hands over the leadership. This takes
@@ -147,6 +149,8 @@ async fn run_peer(
     let stop_sinks = sinks.stop();
     #[cfg(not(feature = "brokers"))]
     let stop_sinks = async { Vec::new() };
+    #[cfg(feature = "postgres")]
+    super::followers::start(&config, &mesh);
     let reloader = Reloader::new(baseline, admin.clone(), log_filter.clone());
     let control = Arc::new(AgentControl::new(reloader, log_filter));
     admin.set_control(Arc::<AgentControl>::clone(&control));
@@ -251,6 +255,8 @@ async fn bind_and_start(
     let names: Vec<String> = config.namespaces().into_iter().map(|spec| spec.name).collect();
     let builder = announce_replicas(config.mesh_builder(keys, broker), &names);
     let builder = announce_commit(builder, about::commit());
+    #[cfg(feature = "postgres")]
+    let builder = super::followers::announce(config, builder);
     let mesh = builder.start().await.map_err(|error| start_failure(&error))?;
     Ok((listeners, resp_listeners, mesh))
 }

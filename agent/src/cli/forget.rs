@@ -20,6 +20,8 @@ use crate::http::types::{ForgetRequest, ForgetResponse, NotForgottenReason};
 ///
 /// Records that the peer never delivered are accepted as lost. One that is known to be missing
 /// causes a flush within about 30 seconds.
+///
+/// With the name from a `source_unfollowed` finding, it ends that finding on every peer.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -43,6 +45,7 @@ pub(super) fn run(args: &ForgetArgs) -> Result<ExitCode, Failure> {
     let body: ForgetResponse = response.read()?;
     let peer = &args.peer;
     response.print(args.client.output, |body: &ForgetResponse| match body.reason {
+        None if weft::status::sources::is_source_name(peer) => "source forgotten\n".to_owned(),
         None if body.forgotten == 1 => "1 stream forgotten\n".to_owned(),
         None => format!("{} streams forgotten\n", body.forgotten),
         Some(NotForgottenReason::Live) => format!("nothing forgotten: {peer} is alive\n"),

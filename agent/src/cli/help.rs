@@ -5,7 +5,7 @@ use clap::Command;
 /// Each task with its commands. A command that is missing here does not appear in the help.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Run peers", &["agent", "demo", "config", "keys"]),
-    ("Use caches", &["invalidate", "watch", "publish", "lease"]),
+    ("Use caches", &["invalidate", "watch", "publish", "lease", "source"]),
     ("Monitor a mesh", &["status", "members", "caches", "top", "dashboard", "check", "wait"]),
     ("Diagnose faults", &["doctor", "trace", "audit", "rtt"]),
     ("Maintain a mesh", &["reload", "log-level", "leave", "forget", "sink"]),

@@ -18,6 +18,8 @@ mod demo;
 mod doctor;
 mod exit;
 mod fleet;
+#[cfg(feature = "postgres")]
+mod followers;
 mod forget;
 mod help;
 mod hints;
@@ -51,6 +53,7 @@ mod signals;
 #[cfg(feature = "brokers")]
 mod sinks;
 mod snapshot_dir;
+mod source;
 mod startup;
 mod status;
 #[cfg(feature = "strong")]
@@ -130,6 +133,7 @@ enum Command {
     Op(op::OpArgs),
     Why(regions::WhyArgs),
     Sink(set_aside::SinkArgs),
+    Source(source::SourceArgs),
     Forget(forget::ForgetArgs),
     Leave(leave::LeaveArgs),
     Reload(reload::ReloadArgs),
@@ -260,6 +264,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Op(args) => op::run(&args),
         Command::Why(args) => regions::why(&args),
         Command::Sink(args) => set_aside::run(&args),
+        Command::Source(args) => source::run(&args),
         Command::Forget(args) => forget::run(&args),
         Command::Leave(args) => leave::run(&args),
         Command::Reload(args) => reload::run(&args),

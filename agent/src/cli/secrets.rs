@@ -19,7 +19,7 @@ pub(super) struct Secrets {
     pub(super) resp: weft_resp::Config,
 }
 
-/// Reads the mesh keys, link keys, bearer token, users and the credentials of brokers and sinks.
+/// Reads the mesh keys, link keys, bearer token, users and the credentials of servers.
 pub(super) fn read_secrets(config: &AgentConfig) -> Result<Secrets, ConfigError> {
     let keys = read_keys(&config.keys)?;
     let link_keys = read_link_keys(&config.link_key, &config.links.value, keys.first())?;
@@ -27,6 +27,8 @@ pub(super) fn read_secrets(config: &AgentConfig) -> Result<Secrets, ConfigError>
     let resp = config.resp.read(config.replicated_limit.value)?;
     let (broker, gateway_broker) =
         (open_broker(&config.broker)?, open_broker(&config.gateway_broker)?);
+    #[cfg(feature = "postgres")]
+    crate::config::source::check_password_files(&config.sources)?;
     Ok(Secrets {
         keys,
         link_keys,

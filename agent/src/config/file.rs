@@ -1,8 +1,8 @@
 //! Reads a TOML file into a [`Layer`], recording the line number of each value.
 //!
 //! All settings are at the top level, because a file configures exactly one agent. The tables
-//! `[resp-databases.N]` are another way to write one of them, and each `[[sink]]` table describes
-//! a sink.
+//! `[resp-databases.N]` are another way to write one of them, and sinks and sources have a table
+//! each.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use super::layer::{Layer, Raw};
 use super::path::expand_home;
 use super::resp::STRONG_DATABASES;
 use super::schema::{Setting, SettingSource, Shape};
-use super::{settings, sink, suggest};
+use super::{settings, sink, source, suggest};
 
 /// Size limit of a configuration file. Real ones are far smaller, so a larger file is a mistake.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -45,13 +45,17 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
     // The table is sorted by key. Restore file order, so that the topmost error is reported.
     entries.sort_by_key(|(key, _)| key.span().start);
     let mut layer = Layer::default();
+    let locate = |at| SettingSource::File { path: path.to_owned(), line: line_of(text, at) };
     for (key, value) in entries {
         let line = line_of(text, key.span().start);
         if key.get_ref() == sink::SINK {
-            let locate =
-                |at| SettingSource::File { path: path.to_owned(), line: line_of(text, at) };
             layer.sinks = sink::parse_tables(value.get_ref(), key.span().start, &locate)?;
             layer.warnings.extend(layer.sinks.iter().flat_map(sink::warnings));
+            continue;
+        }
+        if key.get_ref() == source::SOURCE {
+            layer.sources = source::parse_tables(value.get_ref(), key.span().start, &locate)?;
+            layer.warnings.extend(layer.sources.iter().flat_map(source::warnings));
             continue;
         }
         let path = path.to_owned();

@@ -7,6 +7,7 @@ use weft::text::list;
 use super::error::ConfigError;
 use super::schema::{Setting, SettingSource, Sourced};
 use super::sink::SinkConfig;
+use super::source::Sources;
 
 /// An unparsed value. Its variant already matches the shape of the setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,8 +21,9 @@ pub(crate) enum Raw {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Layer {
     values: BTreeMap<Setting, Sourced<Raw>>,
-    /// Only a file has sinks.
+    /// Only a file has sinks and sources.
     pub(super) sinks: Vec<Sourced<SinkConfig>>,
+    pub(super) sources: Sources,
     /// Likely mistakes that do not prevent the agent from starting.
     pub(super) warnings: Vec<String>,
 }

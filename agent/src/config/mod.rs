@@ -24,10 +24,12 @@ mod resolver;
 mod resp;
 mod schema;
 mod secret;
+mod section;
 mod settings;
 mod sink;
 #[cfg(feature = "brokers")]
 mod sink_target;
+pub(crate) mod source;
 mod spelling;
 mod strong;
 mod suggest;
@@ -59,7 +61,7 @@ pub(crate) use self::url::sensitive_part;
 pub(crate) use self::value::{HttpListen, log_filter as parse_log_filter};
 
 /// Environment variable that names the configuration file if `--config` is absent.
-const CONFIG_VARIABLE: &str = "WEFT_CONFIG";
+pub(crate) const CONFIG_VARIABLE: &str = "WEFT_CONFIG";
 
 /// Loads the configuration from `flags`, the process environment and the file that either names.
 pub(crate) fn load_with_flags(flags: &SettingArgs) -> Result<AgentConfig, ConfigError> {
@@ -81,6 +83,12 @@ pub(crate) fn load_sources(sources: &ConfigSources) -> Result<AgentConfig, Confi
 /// Loads the configuration from `file` alone, ignoring the environment.
 pub(crate) fn load_file(file: &Path) -> Result<AgentConfig, ConfigError> {
     load(&Layer::default(), [], Some(file))
+}
+
+/// Loads only the `[[source]]` tables of `file`, whose other settings may rely on an agent's flags.
+#[cfg(feature = "postgres")]
+pub(crate) fn load_source_tables(file: &Path) -> Result<source::Sources, ConfigError> {
+    Ok(file::read(file)?.sources)
 }
 
 /// Returns the environment variables as strings. Invalid UTF-8 is converted lossily, so that a

@@ -91,6 +91,14 @@ pub(super) fn url(field: &Sourced<Option<SecretUrl>>) -> Entry {
     entry(value, &field.origin)
 }
 
+/// Formats the line of a URL in a table, as a comment if it may contain a secret.
+pub(super) fn url_line(key: &str, url: &SecretUrl) -> String {
+    match url.public() {
+        Some(url) => format!("{key} = {}", quoted(url)),
+        None => format!("# {key}: {url}, the rest is not shown"),
+    }
+}
+
 /// Prints whether a secret is set, and never the secret itself.
 pub(super) fn secret(field: &Sourced<SecretConfig>) -> Entry {
     let comment = match &field.value {

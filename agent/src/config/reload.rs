@@ -13,6 +13,7 @@ use super::settings::{
     HTTP_TOKEN_FILE, KEY_FILE, LINK_KEY_FILE, LOG, SEED,
 };
 use super::sink::{SINK, SinkConfig};
+use super::source::SOURCE;
 
 /// The names of the settings whose value in effect is compared outside this module.
 pub(crate) const LOG_SETTING: &str = LOG.key;
@@ -80,7 +81,10 @@ pub(crate) fn restart_changes(old: &AgentConfig, new: &AgentConfig) -> Vec<&'sta
     let needs_restart = |key: &&str| !RELOADABLE.contains(key) && !compared_elsewhere.contains(key);
     let is_kept = |sink: &Sourced<SinkConfig>| new.sinks.iter().any(|new| new.value == sink.value);
     let has_same_sinks = old.sinks.len() == new.sinks.len() && old.sinks.iter().all(is_kept);
-    changes(old, new).filter(needs_restart).chain((!has_same_sinks).then_some(SINK)).collect()
+    let has_same_sources =
+        old.sources.iter().map(|it| &it.value).eq(new.sources.iter().map(|it| &it.value));
+    let tables = [(!has_same_sinks).then_some(SINK), (!has_same_sources).then_some(SOURCE)];
+    changes(old, new).filter(needs_restart).chain(tables.into_iter().flatten()).collect()
 }
 
 /// Compares the printed values, so that a new setting is covered without being listed here.

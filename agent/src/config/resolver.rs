@@ -11,6 +11,7 @@ use super::path::{self, PathKind};
 use super::schema::{Setting, SettingSource, Sourced};
 use super::secret::{Secret, SecretConfig};
 use super::sink::SinkConfig;
+use super::source::Sources;
 use super::url::{SecretUrl, sensitive_part};
 use super::value;
 
@@ -33,6 +34,10 @@ impl<'a> Resolver<'a> {
 
     pub(super) fn sinks(&self) -> Vec<Sourced<SinkConfig>> {
         self.layers.iter().flat_map(|layer| layer.sinks.clone()).collect()
+    }
+
+    pub(super) fn sources(&self) -> Sources {
+        self.layers.iter().flat_map(|layer| layer.sources.clone()).collect()
     }
 
     fn find(&self, setting: Setting) -> Option<&Sourced<Raw>> {

@@ -34,6 +34,7 @@ use super::schema::Shape::{Fraction, List, Number, Switch, Text};
 use super::schema::{Setting, Sourced};
 use super::secret::{LinkKeys, SecretConfig};
 use super::sink::{self, SinkConfig};
+use super::source::{self, Sources};
 use super::table::{Declaration, flag, secret, settings};
 use super::url::SecretUrl;
 use super::value::{self, HttpListen, MulticastConfig};
@@ -46,6 +47,7 @@ settings! {
     struct AgentConfig(resolver) {
         pub(crate) resp: RespConfig = RespConfig::resolve(resolver)?,
         pub(crate) sinks: Vec<Sourced<SinkConfig>> = resolver.sinks(),
+        pub(crate) sources: Sources = resolver.sources(),
         /// The earlier names that any source used.
         aliases: Vec<Setting> = ALIASES.into_iter().filter(|&name| resolver.is_set(name)).collect(),
         /// Likely mistakes that do not prevent the agent from starting.
@@ -649,7 +651,9 @@ pub(crate) fn print(config: &AgentConfig, origins: bool) -> String {
         let repeated = alias.map(|&alias| (alias, entry.clone()));
         std::iter::once((setting, entry)).chain(repeated)
     });
-    print::render(lines, origins) + &sink::print(&config.sinks, origins)
+    print::render(lines, origins)
+        + &sink::print(&config.sinks, origins)
+        + &source::print(&config.sources, origins)
 }
 
 /// Returns every setting with its printed value.

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use toml::de::{DeTable, DeValue};
+use toml::de::DeValue;
 use weft::text::excerpt;
 
 use super::error::ConfigError;
 use super::path::{self, PathKind};
-use super::print::quoted;
-use super::schema::{SettingSource, Sourced};
+use super::print::{quoted, url_line};
+use super::schema::Sourced;
 use super::secret::{Secret, SecretConfig, secret_file_name};
-use super::url::{SecretUrl, sensitive_part};
-use super::{duration, spelling, value};
+use super::section::{Kind, Locate, Section, word};
+use super::url::SecretUrl;
+use super::{duration, value};
 
 /// The name of the tables.
 pub(super) const SINK: &str = "sink";
@@ -22,6 +23,13 @@ const SINKS_MAX: usize = 32;
 const ONE_NAMESPACE: &str =
     "a sink forwards one namespace, so write one [[sink]] table for each, with its own name";
 
+const KIND: Kind = Kind {
+    header: SINK,
+    noun: SINK,
+    keys: &KEYS,
+    required: "a name, namespace and url",
+    count_max: SINKS_MAX,
+};
 const KEYS: [&str; 11] = [
     "name",
     "namespace",
@@ -57,39 +65,23 @@ pub(super) struct HttpOptions {
     pub(super) concurrency: Option<usize>,
 }
 
-/// Returns the file and line of a byte offset.
-type Locate<'a> = &'a dyn Fn(usize) -> SettingSource;
-
 /// Parses the value of the top-level key `sink`, which starts at `offset`.
 pub(super) fn parse_tables(
     value: &DeValue<'_>,
     offset: usize,
     locate: Locate<'_>,
 ) -> Result<Vec<Sourced<SinkConfig>>, ConfigError> {
-    const NOT_TABLES: &str = "start each sink with the line [[sink]], in double brackets";
-    let reject = |offset, problem: &str| ConfigError::BadValue {
-        origin: locate(offset),
-        problem: problem.to_owned(),
-    };
     let mut sinks: Vec<Sourced<SinkConfig>> = Vec::new();
-    for item in value.as_array().ok_or_else(|| reject(offset, NOT_TABLES))?.iter() {
-        let offset = item.span().start;
+    for section in KIND.sections(value, offset, locate)? {
         if cfg!(not(feature = "brokers")) {
-            return Err(reject(offset, super::broker::NOT_BUILT));
+            return Err(section.reject(super::broker::NOT_BUILT));
         }
-        if sinks.len() == SINKS_MAX {
-            return Err(reject(
-                offset,
-                &format!("too many sinks: an agent runs up to {SINKS_MAX}"),
-            ));
-        }
-        let table = item.get_ref().as_table().ok_or_else(|| reject(offset, NOT_TABLES))?;
-        let sink = Table { table, offset, locate }.parse()?;
+        let sink = section.sink()?;
         if let Some(first) = sinks.iter().find(|other| other.value.name == sink.name) {
             let problem = format!("the sink at {} has the same name: rename one", first.origin);
-            return Err(reject(offset, &problem));
+            return Err(section.reject(problem));
         }
-        sinks.push(Sourced { value: sink, origin: locate(offset) });
+        sinks.push(Sourced { value: sink, origin: section.origin });
     }
     Ok(sinks)
 }
@@ -110,19 +102,8 @@ pub(super) fn warnings(Sourced { value: sink, origin }: &Sourced<SinkConfig>) ->
     warnings
 }
 
-struct Table<'a> {
-    table: &'a DeTable<'a>,
-    offset: usize,
-    locate: Locate<'a>,
-}
-
-impl Table<'_> {
-    fn parse(&self) -> Result<SinkConfig, ConfigError> {
-        self.check_keys()?;
-        let word = |text: &str| match sensitive_part(text) {
-            Some(_) => Err("a URL is not valid here".to_owned()),
-            None => Ok(text.to_owned()),
-        };
+impl Section<'_> {
+    fn sink(&self) -> Result<SinkConfig, ConfigError> {
         let count = |value: &DeValue<'_>| match value {
             DeValue::Integer(number) => value::count(&number.to_string(), 1),
             _ => Err("expected an integer".to_owned()),
@@ -150,55 +131,8 @@ impl Table<'_> {
         })
     }
 
-    fn check_keys(&self) -> Result<(), ConfigError> {
-        let unknown = self.table.keys().filter(|key| !KEYS.contains(&&**key.get_ref()));
-        let Some(key) = unknown.min_by_key(|key| key.span().start) else { return Ok(()) };
-        let typed = key.get_ref().to_ascii_lowercase().replace('_', "-");
-        let hint = match spelling::closest(&typed, KEYS.into_iter()) {
-            Some(known) => format!("did you mean \"{known}\"?"),
-            None => format!(
-                "use {}, and put the agent's settings above the first [[{SINK}]]",
-                KEYS.join(", ")
-            ),
-        };
-        let problem = format!("unknown key {} in a sink; {hint}", excerpt(key.get_ref()));
-        Err(ConfigError::BadValue { origin: (self.locate)(key.span().start), problem })
-    }
-
-    fn get<T>(
-        &self,
-        key: &str,
-        parse: impl FnOnce(&DeValue<'_>) -> Result<T, String>,
-    ) -> Result<Option<T>, ConfigError> {
-        let Some(value) = self.table.get(key) else { return Ok(None) };
-        parse(value.get_ref()).map(Some).map_err(|problem| ConfigError::BadValue {
-            origin: (self.locate)(value.span().start),
-            problem: format!("{key}: {problem}"),
-        })
-    }
-
-    fn text<T>(
-        &self,
-        key: &str,
-        parse: impl FnOnce(&str) -> Result<T, String>,
-    ) -> Result<Option<T>, ConfigError> {
-        self.get(key, |value| parse(value.as_str().ok_or("expected a string in quotes")?))
-    }
-
-    fn required<T>(
-        &self,
-        key: &str,
-        parse: impl FnOnce(&str) -> Result<T, String>,
-    ) -> Result<T, ConfigError> {
-        self.text(key, parse)?.ok_or_else(|| ConfigError::BadValue {
-            origin: (self.locate)(self.offset),
-            problem: format!("the sink has no {key}: each one needs a name, namespace and url"),
-        })
-    }
-
     /// Merges `headers` and `header-files`.
     fn headers(&self) -> Result<BTreeMap<String, SecretConfig>, ConfigError> {
-        let origin = (self.locate)(self.offset);
         let mut headers = BTreeMap::new();
         for (key, is_file) in [("headers", false), ("header-files", true)] {
             self.get(key, |value| {
@@ -209,7 +143,8 @@ impl Table<'_> {
                     let name = Some(name.get_ref()).filter(|name| name.chars().all(is_valid));
                     let (name, text) = name.zip(value.get_ref().as_str()).ok_or(FORM)?;
                     let source = if is_file {
-                        let (path, _) = path::resolve(text.as_ref(), PathKind::Plain, &origin)?;
+                        let (path, _) =
+                            path::resolve(text.as_ref(), PathKind::Plain, &self.origin)?;
                         SecretConfig::File(path)
                     } else {
                         SecretConfig::Inline(Secret::new(text))
@@ -244,10 +179,6 @@ pub(super) fn print(sinks: &[Sourced<SinkConfig>], origins: bool) -> String {
     for Sourced { value: sink, origin } in sinks {
         let SinkConfig { name, namespace, url, prefix, on_gap, second_delete, http } = sink;
         let text = |key, value: &str| format!("{key} = {}", quoted(value));
-        let url_line = |key, url: &SecretUrl| match url.public() {
-            Some(url) => text(key, url),
-            None => format!("# {key}: {url}, the rest is not shown"),
-        };
         let origin = if origins { format!(" # {origin}") } else { String::new() };
         let mut lines =
             vec![text("name", name), text("namespace", namespace), url_line("url", url)];

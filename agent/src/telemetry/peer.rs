@@ -1,9 +1,9 @@
-//! Metrics of a peer's health, its view of the members and its links to other regions.
+//! Metrics of a peer's health, its view of the members, its links to other regions and its sources.
 
 use std::collections::BTreeMap;
 
-use weft::inspect::{LinkSummary, Summary};
-use weft::{Family, Finding, Health, Member, MemberState};
+use weft::inspect::{LinkSummary, RoleSummary, Summary};
+use weft::{Family, Finding, Health, Member, MemberState, MetricKind};
 
 use super::gauge;
 
@@ -12,6 +12,7 @@ pub(crate) fn families(summary: &Summary, members: &[Member]) -> Vec<Family> {
     let mut families = vec![health(Health::of(&summary.findings)), members_by_state(members)];
     families.push(findings(&summary.findings));
     families.extend(links(&summary.links));
+    families.extend(sources(&summary.roles));
     families
 }
 
@@ -47,6 +48,25 @@ fn members_by_state(members: &[Member]) -> Family {
     let samples = counts.map(|(state, count)| (vec![("state", state.to_owned())], count as f64));
     let help = "Members that this peer lists, including itself.";
     Family { samples: samples.into(), ..gauge("weft_members_by_state", help, 0.0) }
+}
+
+fn sources(roles: &[RoleSummary]) -> impl Iterator<Item = Family> {
+    let (mut active, mut flushes) = (Vec::new(), Vec::new());
+    for RoleSummary { service, role, figures, .. } in roles {
+        let Some(name) = service.strip_prefix("source ") else { continue };
+        let source = ("source", name.to_owned());
+        active.push((vec![source.clone()], f64::from(role == "active")));
+        flushes.extend(figures.iter().filter_map(|(figure, count)| {
+            let cause = ("cause", figure.strip_prefix("flushes_")?.to_owned());
+            Some((vec![source.clone(), cause], *count as f64))
+        }));
+    }
+    let help = "1 if this agent is the follower that publishes, otherwise 0.";
+    let active = Family { samples: active, ..gauge("weft_source_active", help, 0.0) };
+    let help = "Flushes of a namespace that this follower has published, by cause.";
+    let counter =
+        Family { kind: MetricKind::Counter, ..gauge("weft_source_flushes_total", help, 0.0) };
+    [active, Family { samples: flushes, ..counter }].into_iter().filter(|it| !it.samples.is_empty())
 }
 
 fn links(links: &[LinkSummary]) -> impl Iterator<Item = Family> {

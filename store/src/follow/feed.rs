@@ -42,16 +42,34 @@ pub(super) trait Listener {
 }
 
 pub(super) enum Message {
-    /// This key has changed.
-    Key(Vec<u8>),
-    /// Any key may have changed.
-    #[cfg_attr(
-        not(any(test, feature = "postgres")),
-        expect(dead_code, reason = "Redis has no such notification")
-    )]
-    All,
+    Changes(Vec<Change>),
     /// A text on the heartbeat channel.
     Heartbeat(String),
+}
+
+/// The cached values that a write has made stale.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Change {
+    /// An index into the publisher's targets, which selects the namespace.
+    pub(super) target: usize,
+    pub(super) kind: ChangeKind,
+    pub(super) text: Vec<u8>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "source"), expect(dead_code, reason = "only a source has every kind"))]
+pub(super) enum ChangeKind {
+    Key,
+    Tag,
+    /// Any key may have changed.
+    All,
+}
+
+impl Message {
+    /// Reports one change to a follower that has one target.
+    pub(super) fn change(kind: ChangeKind, text: impl Into<Vec<u8>>) -> Self {
+        Self::Changes(vec![Change { target: 0, kind, text: text.into() }])
+    }
 }
 
 /// The result of [`Control::check`].

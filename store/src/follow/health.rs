@@ -47,7 +47,7 @@ const RESPONSE: &[u8] = b"listening";
 pub(super) struct Health<'a> {
     publisher: Publisher<'a>,
     address: String,
-    fault: watch::Sender<Option<Fault>>,
+    fault: &'a watch::Sender<Option<Fault>>,
     /// The key of the request that awaits a response.
     request: watch::Sender<Option<String>>,
     state: Mutex<State>,
@@ -69,7 +69,7 @@ impl<'a> Health<'a> {
         Self {
             publisher,
             address,
-            fault: watch::Sender::new(None),
+            fault: &publisher.report.fault,
             request: watch::Sender::new(None),
             state: Mutex::new(State { needs_catch_up, ..State::default() }),
         }
@@ -79,7 +79,7 @@ impl<'a> Health<'a> {
     /// the namespace, because no other follower can be trusted to have covered the time before.
     pub(super) fn listening(&self, server: &str) -> bool {
         if self.fault.send_if_modified(|fault| fault.take().is_some()) {
-            let (namespace, address) = (self.publisher.namespace, &self.address);
+            let (namespace, address) = (self.publisher.label(), &self.address);
             tracing::info!(namespace, address, "receiving database change notifications again");
         }
         let mut state = self.state();
@@ -136,7 +136,7 @@ impl<'a> Health<'a> {
 
     fn warn(&self, fault: &Fault) {
         tracing::warn!(
-            namespace = self.publisher.namespace,
+            namespace = self.publisher.label(),
             address = self.address,
             why = fault.reason,
             "not receiving database change notifications; the namespace is invalidated \
@@ -163,9 +163,9 @@ impl<'a> Health<'a> {
             let is_covered = fault.kind != FaultKind::Unverified && self.is_covered().await;
             if !is_covered {
                 self.require_catch_up();
-                self.publisher.publish_now(&Invalidation::CatchUp);
+                self.publisher.publish_now(Invalidation::CatchUp);
             } else if !was_covered {
-                let (namespace, address) = (self.publisher.namespace, &self.address);
+                let (namespace, address) = (self.publisher.label(), &self.address);
                 tracing::info!(namespace, address, "another follower receives the notifications");
             }
             was_covered = is_covered;

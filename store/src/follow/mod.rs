@@ -2,7 +2,7 @@
 //!
 //! | Module | Responsibility |
 //! | --- | --- |
-//! | `feed` | What a database adapter provides; `postgres` and `redis` implement it |
+//! | `feed` | What a database adapter provides; `postgres`, `redis` and `source` implement it |
 //! | `session` | One subscription: receives events, proves that they arrive, and publishes them |
 //! | `election` | Chooses the follower that publishes, and handles failover |
 //! | `health` | Warns and invalidates while a follower has no proof that events arrive |
@@ -17,6 +17,8 @@ mod publish;
 #[cfg(feature = "redis")]
 mod redis;
 mod session;
+#[cfg(feature = "source")]
+pub mod source;
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +32,7 @@ use self::feed::Feed;
 use self::health::Health;
 #[cfg(feature = "postgres")]
 pub use self::postgres::{follow_postgres, follow_postgres_tables};
-use self::publish::Publisher;
+use self::publish::{Publisher, Report};
 #[cfg(feature = "redis")]
 pub use self::redis::follow_redis;
 
@@ -42,7 +44,12 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// With `catch_up`, the follower invalidates the namespace as soon as it listens. Otherwise it
 /// does so only if the election finds no other follower that has been listening.
 async fn follow(feed: impl Feed, mesh: &Mesh, namespace: &str, catch_up: bool) {
-    let publisher = Publisher { mesh, namespace };
+    run(feed, Publisher { mesh, targets: &[namespace], report: &Report::default() }, catch_up)
+        .await;
+}
+
+/// Like [`follow`], for all targets of `publisher`.
+async fn run(feed: impl Feed, publisher: Publisher<'_>, catch_up: bool) {
     let health = Health::new(publisher, feed.address(), catch_up);
     let sessions = async {
         loop {
@@ -55,11 +62,11 @@ async fn follow(feed: impl Feed, mesh: &Mesh, namespace: &str, catch_up: bool) {
     tokio::select! {
         () = sessions => {}
         () = health.supervise() => {}
-        () = mesh.closed() => {}
+        () = publisher.mesh.closed() => {}
     }
 }
 
-/// The inputs to the name of a heartbeat channel. Followers with equal inputs elect one publisher.
+/// The inputs to the name of a channel. Followers with one heartbeat channel elect one publisher.
 #[derive(Clone)]
 struct ChannelName {
     /// An FNV-1a hash, which is short enough for any database and the same in every release.
@@ -67,9 +74,11 @@ struct ChannelName {
 }
 
 impl ChannelName {
+    const EMPTY: Self = Self { hash: 0xcbf2_9ce4_8422_2325 };
+
+    /// Starts the name of a heartbeat channel.
     fn new(mesh: &Mesh, namespace: &str, source: &[u8]) -> Self {
-        let name = Self { hash: 0xcbf2_9ce4_8422_2325 };
-        let name = name.with(mesh.cluster()).with(namespace).with(source);
+        let name = Self::EMPTY.with(mesh.cluster()).with(namespace).with(source);
         // A publisher's invalidations may not be forwarded to other regions.
         let region = mesh.status().region;
         if region.is_empty() { name } else { name.with(region) }

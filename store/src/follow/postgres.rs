@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
-use sqlx::postgres::{PgListener, PgPoolOptions};
-use sqlx::{Connection as _, PgConnection, PgPool};
+use sqlx::postgres::{PgConnectOptions, PgListener, PgNotification, PgPoolOptions};
+use sqlx::{Connection as _, PgConnection, PgPool, Row as _};
 use weft::Mesh;
 
-use super::feed::{Check, Control, Fault, FaultKind, Feed, Listener, Message};
+use super::feed::{ChangeKind, Check, Control, Fault, FaultKind, Feed, Listener, Message};
 use super::{ChannelName, follow};
 
 /// The SQLSTATE of a server that is starting up or shutting down.
@@ -126,12 +126,7 @@ impl Feed for Notifications {
     }
 
     async fn subscribe(&self, _: &mut Sender) -> Result<Receiver, Fault> {
-        // `PgListener` accepts only a pool, so it gets a private one.
-        let pool = PgPoolOptions::new().max_connections(1).max_lifetime(None).idle_timeout(None);
-        let pool = pool.connect_lazy_with((*self.pool.connect_options()).clone());
-        let mut listener = PgListener::connect_with(&pool).await?;
-        // Reconnecting would hide that notifications were lost.
-        listener.eager_reconnect(false);
+        let mut listener = open_listener((*self.pool.connect_options()).clone()).await?;
         listener.listen_all([self.channel.as_str(), self.heartbeats.as_str()]).await?;
         Ok(Receiver { listener, heartbeats: self.heartbeats.clone() })
     }
@@ -157,9 +152,7 @@ impl Control for Sender {
     }
 
     async fn check(&mut self) -> Result<Check, Fault> {
-        if identify(&mut self.connection).await? != self.server {
-            return Err(Fault::connection("the server or its read-only mode has changed"));
-        }
+        expect_server(&mut self.connection, &self.server).await?;
         let (mut check, channel) = (Check::default(), &self.feed.channel);
         for table in &self.feed.tables {
             let query = sqlx::query_scalar(TRIGGERS).bind(table).bind(channel);
@@ -185,22 +178,46 @@ struct Receiver {
 
 impl Listener for Receiver {
     async fn receive(&mut self) -> Result<Message, Fault> {
-        let notification = self.listener.try_recv().await?;
-        let notification = notification.ok_or_else(|| Fault::connection("connection lost"))?;
+        let notification = next_notification(&mut self.listener).await?;
         Ok(match notification.payload() {
             text if notification.channel() == self.heartbeats => Message::Heartbeat(text.into()),
-            "" => Message::All,
-            key => Message::Key(key.into()),
+            "" => Message::change(ChangeKind::All, ""),
+            key => Message::change(ChangeKind::Key, key),
         })
     }
 }
 
+pub(super) async fn open_listener(options: PgConnectOptions) -> Result<PgListener, Fault> {
+    // `PgListener` accepts only a pool, so it gets a private one.
+    let pool = PgPoolOptions::new().max_connections(1).max_lifetime(None).idle_timeout(None);
+    let mut listener = PgListener::connect_with(&pool.connect_lazy_with(options)).await?;
+    // Reconnecting would hide that notifications were lost.
+    listener.eager_reconnect(false);
+    Ok(listener)
+}
+
+pub(super) async fn next_notification(listener: &mut PgListener) -> Result<PgNotification, Fault> {
+    listener.try_recv().await?.ok_or_else(|| Fault::connection("connection lost"))
+}
+
 /// Identifies the server and database. The result includes the read-only mode, because `NOTIFY`
 /// still works on a former primary that was made read-only.
-async fn identify(connection: &mut PgConnection) -> Result<String, sqlx::Error> {
+pub(super) async fn identify(connection: &mut PgConnection) -> Result<String, sqlx::Error> {
     let query = "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), \
                  current_database(), current_setting('transaction_read_only'))";
-    sqlx::query_scalar(query).fetch_one(connection).await
+    // Behind a pooler in transaction mode, a prepared statement would fail with an obscure error.
+    sqlx::raw_sql(query).fetch_one(connection).await?.try_get(0)
+}
+
+/// Fails unless [`identify`] still returns `server`.
+pub(super) async fn expect_server(
+    connection: &mut PgConnection,
+    server: &str,
+) -> Result<(), Fault> {
+    if identify(connection).await? != server {
+        return Err(Fault::connection("the server or its read-only mode has changed"));
+    }
+    Ok(())
 }
 
 impl From<sqlx::Error> for Fault {

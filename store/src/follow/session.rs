@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::election::{Action, BufferLimits, Election, Event, Heartbeat};
 use super::feed::{CONNECT_TIMEOUT, Control, Fault, FaultKind, Feed, Listener, Message, step};
 use super::health::Health;
-use super::publish::Publisher;
+use super::publish::{Publisher, may_be_cached};
 use super::random_id;
 
 /// The deadline for a command, and for a probe to return.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time between checks of the server.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,9 +35,6 @@ const UNVERIFIED_CHECKS_MAX: u32 = 10;
 
 /// The resolution of the election's timers.
 const ELECTION_TICK: Duration = Duration::from_millis(100);
-
-/// The mesh rejects longer keys, so no cache can hold one.
-const KEY_BYTES_MAX: usize = 64 * 1024;
 
 /// Follows `feed` until a step fails.
 pub(super) async fn run(
@@ -96,20 +93,22 @@ impl<'a> Session<'a> {
         loop {
             let message = listener.receive().await?;
             self.received.send_replace(Instant::now());
-            let event = match message {
-                Message::Key(key) if key.len() > KEY_BYTES_MAX => continue,
-                Message::Key(key) => Event::Key(key),
-                Message::All => Event::All,
+            let now = self.start.elapsed();
+            match message {
+                Message::Changes(changes) => {
+                    for change in changes.into_iter().filter(may_be_cached) {
+                        self.election().receive(Event::Change(change), now);
+                    }
+                }
                 Message::Heartbeat(text) => {
                     let Some(heartbeat) = Heartbeat::decode(&text) else {
                         self.probes.send_modify(|probes| probes.retain(|probe| *probe != text));
                         continue;
                     };
                     self.health.heartbeat_from(heartbeat.sender);
-                    Event::Heartbeat(heartbeat)
+                    self.election().receive(Event::Heartbeat(heartbeat), now);
                 }
-            };
-            self.election().receive(event, self.start.elapsed());
+            }
             self.wake.notify_one();
         }
     }
@@ -121,9 +120,10 @@ impl<'a> Session<'a> {
     ) -> Result<Infallible, Fault> {
         loop {
             let action = self.election().next(self.start.elapsed());
+            publisher.report.activity().is_publisher = self.election().is_publisher();
             match action {
                 Some(Action::Invalidate(invalidation)) => {
-                    let is_shared = publisher.publish(&invalidation).await.map_err(|error| {
+                    let is_shared = publisher.publish(invalidation).await.map_err(|error| {
                         Fault::connection(format_args!("cannot publish an invalidation: {error}"))
                     })?;
                     self.election().published(is_shared);
@@ -220,12 +220,13 @@ impl<'a> Session<'a> {
     /// Publishes the changes that this session has received but not yet published.
     fn finish(self, publisher: Publisher<'_>) {
         let mut election = self.election.into_inner().unwrap_or_else(PoisonError::into_inner);
+        publisher.report.activity().is_publisher = false;
         // Otherwise a series of sessions, each too short for an election, would never invalidate.
         if !election.is_complete() {
             self.health.require_catch_up();
         }
         while let Some(invalidation) = election.next_invalidation() {
-            publisher.publish_now(&invalidation);
+            publisher.publish_now(invalidation);
         }
     }
 

@@ -7,7 +7,7 @@ use tokio::sync::broadcast;
 use tokio::time::sleep;
 use weft::Cache;
 
-use super::feed::{Check, Control, Fault, FaultKind, Listener, Message};
+use super::feed::{ChangeKind, Check, Control, Fault, FaultKind, Listener, Message};
 use super::health::{INVALIDATE_INTERVAL, SERVER_DOWN_GRACE};
 use super::session::ADDRESS_CHECK_INTERVAL;
 use super::*;
@@ -106,8 +106,8 @@ impl Listener for (Database, broadcast::Receiver<Notification>) {
         let notification = self.1.recv().await;
         self.0.reach(Step::Receive).await;
         match notification {
-            Ok(Notification::Key(key)) => Ok(Message::Key(key.into())),
-            Ok(Notification::All) => Ok(Message::All),
+            Ok(Notification::Key(key)) => Ok(Message::change(ChangeKind::Key, key)),
+            Ok(Notification::All) => Ok(Message::change(ChangeKind::All, "")),
             Ok(Notification::Heartbeat(text)) => Ok(Message::Heartbeat(text)),
             Ok(Notification::Disconnect) | Err(_) => Err(Fault::connection("connection lost")),
         }

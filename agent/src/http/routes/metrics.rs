@@ -255,7 +255,7 @@ mod tests {
     use crate::reference;
     use crate::telemetry::namespace_cap::NamespaceCap;
     use weft::Metrics;
-    use weft::inspect::{LinkSummary, Summary};
+    use weft::inspect::{LinkSummary, RoleSummary, Summary};
     use weft::{CacheStats, ReplicatedMetrics};
 
     const PAGE: &str = "docs/reference/metrics.md";
@@ -287,6 +287,7 @@ mod tests {
         ),
         ("broker", &["broker_"]),
         ("sinks", &["sink_"]),
+        ("sources", &["source_"]),
         ("acknowledgements", &["acks_"]),
         ("watchers", &["watch"]),
         ("replicated", &["held_", "snapshot_"]),
@@ -325,6 +326,7 @@ mod tests {
         let (mut summary, mut link) = (Summary::default(), LinkSummary::default());
         link.lag_ms = Some(1);
         summary.links.push(link);
+        summary.roles.push(RoleSummary::new("source db", "active", &[("flushes_table", 1)]));
         families.extend(peer::families(&summary, &[]));
         NamespaceCap::default().apply(&mut families);
         families

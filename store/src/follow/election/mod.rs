@@ -18,6 +18,8 @@ mod tests;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::feed::Change;
+
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A standby takes over after this long without a heartbeat, plus its share of the jitter.
@@ -27,8 +29,8 @@ const TAKEOVER_JITTER: Duration = Duration::from_millis(1_500);
 // The documented takeover time is five seconds.
 const _: () = assert!(TAKEOVER_DELAY.as_millis() + TAKEOVER_JITTER.as_millis() < 5_000);
 
-/// The maximum number of keys in one invalidation.
-const BATCH_KEYS_MAX: usize = 1_000;
+/// The maximum number of changes in one invalidation.
+const BATCH_CHANGES_MAX: usize = 1_000;
 
 /// Announces the publisher and its progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,16 +62,13 @@ impl Heartbeat {
 /// A notification from the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Event {
-    /// This key has changed.
-    Key(Vec<u8>),
-    /// Any key may have changed.
-    All,
+    Change(Change),
     Heartbeat(Heartbeat),
 }
 
 impl Event {
     const fn key_bytes(&self) -> usize {
-        if let Self::Key(key) = self { key.len() } else { 0 }
+        if let Self::Change(change) = self { change.text.len() } else { 0 }
     }
 }
 
@@ -81,10 +80,10 @@ pub(super) enum Action {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Invalidation {
-    /// Soft-invalidates the namespace, because changes may have been missed.
+    /// Soft-invalidates every target, because changes may have been missed.
     CatchUp,
     All,
-    Keys(Vec<Vec<u8>>),
+    Changes(Vec<Change>),
 }
 
 /// Bounds the buffered events. Dropping an unpublished one costs a catch-up invalidation.
@@ -139,6 +138,10 @@ impl Election {
 
     pub(super) const fn is_complete(&self) -> bool {
         self.is_complete
+    }
+
+    pub(super) const fn is_publisher(&self) -> bool {
+        self.is_publisher
     }
 
     /// Requests a soft invalidation of the namespace, for changes that had no event.
@@ -199,24 +202,22 @@ impl Election {
         if !self.is_publisher {
             return None;
         }
-        let mut keys = Vec::new();
+        let mut changes = Vec::new();
         while let Some(event) = self.buffer.get(self.published) {
             match event {
-                Event::Key(key) if keys.len() < BATCH_KEYS_MAX => keys.push(key.clone()),
-                Event::Heartbeat(heartbeat) if keys.is_empty() => {
+                Event::Change(change) if changes.len() < BATCH_CHANGES_MAX => {
+                    changes.push(change.clone());
+                }
+                Event::Heartbeat(heartbeat) if changes.is_empty() => {
                     if heartbeat.sender == self.id && !self.own.is_isolated {
                         self.own.checkpoint = heartbeat.number;
                     }
-                }
-                Event::All if keys.is_empty() => {
-                    self.published += 1;
-                    return Some(Invalidation::All);
                 }
                 _ => break,
             }
             self.published += 1;
         }
-        (!keys.is_empty()).then_some(Invalidation::Keys(keys))
+        (!changes.is_empty()).then_some(Invalidation::Changes(changes))
     }
 
     /// Records whether another peer acknowledged the latest invalidation, and so all earlier ones.

@@ -5,12 +5,17 @@ use std::collections::BTreeMap;
 use weft_test_support::seeds::{long_sweep, sweep};
 
 use super::*;
+use crate::follow::feed::ChangeKind;
 
 const STEP: Duration = Duration::from_millis(100);
 
 /// Changes and faults stop after `ACTIVE_STEPS`, and the followers then have time to finish.
 const ACTIVE_STEPS: u32 = 1_200;
 const FINAL_STEPS: u32 = 300;
+
+const fn key(text: Vec<u8>) -> Event {
+    Event::Change(Change { target: 0, kind: ChangeKind::Key, text })
+}
 
 /// A linear congruential generator.
 struct Random(u64);
@@ -59,8 +64,8 @@ struct Checker {
 
 impl Checker {
     fn observe(&mut self, invalidation: Invalidation, log_length: usize) {
-        if let Invalidation::Keys(keys) = invalidation {
-            for key in keys {
+        if let Invalidation::Changes(changes) = invalidation {
+            for Change { text: key, .. } in changes {
                 let index = usize::from_be_bytes(key.try_into().expect("an index"));
                 *self.keys.entry(index).or_default() += 1;
             }
@@ -72,7 +77,7 @@ impl Checker {
 
     fn lost_change(&self, log: &[Event]) -> Option<usize> {
         (self.covered..log.len())
-            .find(|index| matches!(log[*index], Event::Key(_)) && !self.keys.contains_key(index))
+            .find(|index| matches!(log[*index], Event::Change(_)) && !self.keys.contains_key(index))
     }
 }
 
@@ -100,7 +105,7 @@ impl Simulation {
             let now = STEP * step;
             if (100..ACTIVE_STEPS).contains(&step) {
                 for _ in 0..this.random.below(4) {
-                    this.log.push(Event::Key(this.log.len().to_be_bytes().to_vec()));
+                    this.log.push(key(this.log.len().to_be_bytes().to_vec()));
                 }
                 if has_faults && this.random.below(60) == 0 {
                     let index = this.random.below(count) as usize;
@@ -224,7 +229,7 @@ fn election_standby_publishes_a_requested_invalidation() {
 fn election_buffer_is_bounded_in_bytes() {
     let mut election = Election::new(1, BufferLimits { events: 100, key_bytes: 10 });
     for _ in 0..50 {
-        election.receive(Event::Key(vec![0; 4]), Duration::ZERO);
+        election.receive(key(vec![0; 4]), Duration::ZERO);
     }
     assert_eq!(election.buffer.len(), 2);
 }

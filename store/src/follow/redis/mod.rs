@@ -19,7 +19,7 @@ use weft::Mesh;
 use self::canary::{Canary, Observer};
 use self::cluster::Topology;
 use self::inspect::{Info, Mode};
-use super::feed::{Check, Control, Fault, FaultKind, Feed, Listener, Message};
+use super::feed::{ChangeKind, Check, Control, Fault, FaultKind, Feed, Listener, Message};
 use super::{ChannelName, follow};
 
 /// Invalidates keys on all peers when Redis reports that they have changed.
@@ -244,7 +244,7 @@ impl Listener for Receiver {
                 let mut channel: Vec<u8> = message.get_channel()?;
                 if !channel.starts_with(self.canaries.as_bytes()) {
                     channel.drain(..self.prefix_length.min(channel.len()));
-                    return Ok(Message::Key(channel));
+                    return Ok(Message::change(ChangeKind::Key, channel));
                 }
             } else if let Some(observer) = &mut self.observer {
                 observer.observe(&payload);

@@ -1,0 +1,219 @@
+//! Reports the database tables that no agent follows any more. For Weft's own crates.
+//!
+//! A follower has one metadata entry for each of its pairs of table and namespace. Every peer
+//! remembers the entry of the follower that started last, so a new mapping replaces the old one. If
+//! no live member follows that mapping, the peers repeat the entry in their own metadata. It then
+//! outlives each of them, until a follower starts or an operator retires it.
+//!
+//! The key is `weft.source.1.ID`, where 1 is the format's version. The value is
+//! `STATE STAMP MAPPING LABEL`, with hexadecimal numbers. The highest stamp wins, and then a
+//! retirement.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::time::Duration;
+
+use weft_proto::time::Instant;
+
+use crate::finding::{Finding, Severity, code};
+use crate::log;
+
+/// The tables of one agent, which take half of its metadata entries.
+pub const TABLES_MAX: usize = 128;
+/// The entries that a peer remembers. At the limit, it forgets the retired ones.
+const ENTRIES_MAX: usize = 4 * TABLES_MAX;
+/// The findings of each code, and the tables that one finding names.
+const LISTED_MAX: usize = 4;
+/// Allows for the restart of a follower, and for the news of one to reach a new peer.
+const GRACE: Duration = Duration::from_secs(10);
+
+const KEY_PREFIX: &str = "weft.source.1.";
+/// Ends the key of a repeated entry, so that it does not replace that of a follower.
+const REPEAT_SUFFIX: &str = ".seen";
+const FOLLOWS: &str = "follows";
+const UNFOLLOWED: &str = "unfollowed";
+const RETIRED: &str = "retired";
+
+type Facts = BTreeMap<String, String>;
+
+/// Returns the metadata entry of a follower that started at the wall-clock time `stamp`.
+#[must_use]
+pub fn announcement(id: u64, stamp: u64, mapping: u64, label: &str) -> (String, String) {
+    let entry = Entry { stamp, is_retired: false, mapping, label: label.to_owned() };
+    (format!("{KEY_PREFIX}{id:x}"), entry.encode(FOLLOWS))
+}
+
+/// Returns whether `name` has the form that a finding gives to `weft forget`.
+#[must_use]
+pub fn is_source_name(name: &str) -> bool {
+    name.strip_prefix("source-")
+        .is_some_and(|it| it.len() == 16 && u64::from_str_radix(it, 16).is_ok())
+}
+
+/// The order of the fields decides which of two entries wins.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    stamp: u64,
+    is_retired: bool,
+    /// A hash of the templates.
+    mapping: u64,
+    label: String,
+}
+
+impl Entry {
+    fn encode(&self, state: &str) -> String {
+        format!("{state} {:x} {:x} {}", self.stamp, self.mapping, self.label)
+    }
+
+    /// Returns the state and the entry.
+    fn decode(text: &str) -> Option<(&str, Self)> {
+        let mut fields = text.splitn(4, ' ');
+        let state = fields.next()?;
+        let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
+        let (stamp, mapping, label) = (number()?, number()?, fields.next()?.to_owned());
+        Some((state, Self { stamp, is_retired: state == RETIRED, mapping, label }))
+    }
+
+    /// The tables of one follower share a name, so that one command retires them.
+    fn name(&self) -> String {
+        format!("source-{:016x}", self.stamp)
+    }
+}
+
+/// The tables that the agents of this mesh follow or have followed.
+#[derive(Default)]
+pub(super) struct SourceRoster {
+    entries: BTreeMap<String, Entry>,
+    /// When to report each entry that has no follower.
+    report_at: BTreeMap<String, Instant>,
+    /// The entries that this peer repeats in its metadata.
+    repeated: BTreeMap<String, Entry>,
+    deadline: Option<Instant>,
+    findings: Vec<Finding>,
+}
+
+impl SourceRoster {
+    /// Reads the names and metadata of the live members. Returns the entries for this peer to set.
+    pub(super) fn update<'a>(
+        &mut self,
+        now: Instant,
+        members: impl Iterator<Item = (&'a str, &'a Facts)>,
+    ) -> Facts {
+        // For each table, the name of one follower of each mapping.
+        let mut followers: BTreeMap<&str, BTreeMap<u64, &str>> = BTreeMap::new();
+        for (name, facts) in members {
+            let facts = facts.range::<str, _>((Bound::Included(KEY_PREFIX), Bound::Unbounded));
+            for (key, value) in facts.take_while(|(key, _)| key.starts_with(KEY_PREFIX)) {
+                let Some((state, entry)) = Entry::decode(value) else { continue };
+                if state == FOLLOWS {
+                    followers.entry(key).or_default().insert(entry.mapping, name);
+                }
+                self.merge(key.strip_suffix(REPEAT_SUFFIX).unwrap_or(key), entry);
+            }
+        }
+        let (mut changed, mut differences) = (Facts::new(), BTreeMap::<_, Vec<_>>::new());
+        let previous = std::mem::take(&mut self.report_at);
+        for (key, entry) in &mut self.entries {
+            let mappings = followers.remove(&**key).unwrap_or_default();
+            if mappings.len() > 1 {
+                let names = BTreeSet::from_iter(mappings.values().copied().take(LISTED_MAX));
+                differences.entry(names).or_default().push(entry.label.clone());
+            }
+            // A follower that started before the retired one must be missed too when it stops.
+            if let Some(&mapping) = mappings.keys().next().filter(|_| entry.is_retired) {
+                entry.stamp = entry.stamp.saturating_add(1);
+                (entry.is_retired, entry.mapping) = (false, mapping);
+            } else if mappings.contains_key(&entry.mapping) {
+                continue;
+            } else if !entry.is_retired {
+                self.report_at.insert(key.clone(), *previous.get(key).unwrap_or(&(now + GRACE)));
+            }
+            if self.repeated.insert(key.clone(), entry.clone()).as_ref() != Some(entry) {
+                let state = if entry.is_retired { RETIRED } else { UNFOLLOWED };
+                changed.insert(format!("{key}{REPEAT_SUFFIX}"), entry.encode(state));
+            }
+        }
+        self.report(now, &differences);
+        changed
+    }
+
+    /// Retires the tables without a follower that have this name. Returns whether there were any.
+    pub(super) fn retire(&mut self, name: &str) -> bool {
+        let mut is_known = false;
+        for (key, entry) in &mut self.entries {
+            if entry.name() == name && (entry.is_retired || self.report_at.contains_key(key)) {
+                (entry.is_retired, is_known) = (true, true);
+            }
+        }
+        is_known
+    }
+
+    pub(super) fn findings(&self) -> &[Finding] {
+        &self.findings
+    }
+
+    /// Returns when the next finding is due.
+    pub(super) const fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    fn merge(&mut self, key: &str, entry: Entry) {
+        if let Some(known) = self.entries.get_mut(key) {
+            if entry > *known {
+                *known = entry;
+            }
+            return;
+        }
+        if self.entries.len() == ENTRIES_MAX && !entry.is_retired {
+            self.entries.retain(|_, entry| !entry.is_retired);
+            self.repeated.retain(|key, _| self.entries.contains_key(key));
+        }
+        if self.entries.len() < ENTRIES_MAX {
+            self.entries.insert(key.to_owned(), entry);
+        }
+    }
+
+    fn report(&mut self, now: Instant, differences: &BTreeMap<BTreeSet<&str>, Vec<String>>) {
+        self.deadline = self.report_at.values().copied().filter(|at| *at > now).min();
+        let mut unfollowed = BTreeMap::<_, Vec<_>>::new();
+        for (key, _) in self.report_at.iter().filter(|(_, at)| **at <= now) {
+            let entry = &self.entries[key];
+            unfollowed.entry(entry.name()).or_default().push(entry.label.clone());
+        }
+        let unfollowed = unfollowed.iter().take(LISTED_MAX).map(|(name, labels)| {
+            let message = format!(
+                "no agent follows {} as last configured, so database changes leave stale values",
+                list(labels)
+            );
+            let remedy = format!(
+                "start an agent with that [[source]], or run `weft forget {name}` if it was \
+                 removed on purpose"
+            );
+            Finding::new(code::SOURCE_UNFOLLOWED, Severity::Warning, message, remedy)
+        });
+        let differences = differences.iter().take(LISTED_MAX).map(|(names, labels)| {
+            let message = format!(
+                "{} have different mappings of {}, so one cannot take over from another",
+                Vec::from_iter(names.iter().copied()).join(" and "),
+                list(labels)
+            );
+            let remedy = "give them the same [[source]] tables";
+            Finding::new(code::SOURCE_MAPPINGS_DIFFER, Severity::Warning, message, remedy)
+        });
+        let findings = Vec::from_iter(unfollowed.chain(differences));
+        for finding in findings.iter().filter(|it| !self.findings.contains(it)).cloned() {
+            log::warn!("{finding}");
+        }
+        self.findings = findings;
+    }
+}
+
+fn list(labels: &[String]) -> String {
+    match labels.split_at(labels.len().min(LISTED_MAX)) {
+        (all, []) => all.join(", "),
+        (first, rest) => format!("{} and {} more", first.join(", "), rest.len()),
+    }
+}

@@ -1,0 +1,161 @@
+//! The triggers that a configuration needs, and the meaning of their notifications.
+//!
+//! A trigger sends a JSON array of its columns for the old row, and another for the new row. Any
+//! other payload means that every row may have changed.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use weft::text::excerpt;
+
+use super::InvalidSource;
+use super::name::TableName;
+use super::template::Template;
+use crate::follow::ChannelName;
+use crate::follow::feed::{Change, ChangeKind};
+
+/// The version of the trigger function and its payload. It is part of each trigger's name.
+const FORMAT_VERSION: &str = "1";
+/// The keys and tags of one table, and separately the fields in them. This bounds the work per row.
+const TEMPLATES_MAX: usize = 64;
+
+/// The keys and tags of one namespace that depend on the rows of one table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Table {
+    name: TableName,
+    namespace: String,
+    templates: Vec<(ChangeKind, Template)>,
+}
+
+impl Table {
+    /// Parses the name and the templates.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if one is invalid, or if there are no templates or too many.
+    pub fn new<T: AsRef<str>>(
+        table: &str,
+        namespace: &str,
+        keys: &[T],
+        tags: &[T],
+    ) -> Result<Self, InvalidSource> {
+        let invalid = |role, text, problem| {
+            InvalidSource(format!("invalid {role} {}: {problem}", excerpt(text)))
+        };
+        let name = TableName::parse(table).map_err(|problem| invalid("table", table, problem))?;
+        let mut templates = Vec::new();
+        for (kind, role, texts) in [(ChangeKind::Key, "key", keys), (ChangeKind::Tag, "tag", tags)]
+        {
+            for text in texts.iter().map(AsRef::as_ref) {
+                if text.is_empty() {
+                    return Err(invalid(role, text, "write a template such as {id}".to_owned()));
+                }
+                templates
+                    .push((kind, Template::parse(text).map_err(|it| invalid(role, text, it))?));
+            }
+        }
+        let table = Self { name, namespace: namespace.to_owned(), templates };
+        match table.templates.len().max(table.columns().count()) {
+            0 => Err(InvalidSource(r#"the table has no keys or tags: add keys = ["{id}"]"#.into())),
+            1..=TEMPLATES_MAX => Ok(table),
+            _ => Err(InvalidSource(format!(
+                "the table has more than {TEMPLATES_MAX} templates or fields: let entries share a tag"
+            ))),
+        }
+    }
+
+    pub(super) fn label(&self, database: &str) -> String {
+        format!("{database}.{} (namespace {})", self.name, self.namespace)
+    }
+
+    /// Adds everything that affects the invalidations to a hash.
+    pub(super) fn add_to(&self, hash: ChannelName) -> ChannelName {
+        let hash = hash.with(self.name.to_string()).with(&self.namespace);
+        self.templates.iter().fold(hash, |hash, (kind, template)| {
+            hash.with(if *kind == ChangeKind::Tag { "tag" } else { "key" }).with(&template.text)
+        })
+    }
+
+    fn columns(&self) -> impl Iterator<Item = &String> {
+        self.templates.iter().flat_map(|(_, template)| template.columns())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Trigger {
+    /// Also names its function and channel. It depends on the table and the columns, so that the
+    /// triggers of two configurations can exist side by side.
+    pub(super) name: String,
+    pub(super) table: TableName,
+    pub(super) columns: Vec<String>,
+    /// The templates of this table, each with its index in [`Mapping::targets`].
+    templates: Vec<(usize, ChangeKind, Template)>,
+}
+
+impl Trigger {
+    /// Returns the keys and tags that name no column.
+    pub(super) fn constants(&self) -> impl Iterator<Item = &str> {
+        let templates = self.templates.iter().map(|(.., template)| template);
+        templates.filter(|it| it.columns().next().is_none()).map(|it| it.text.as_str())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Mapping {
+    pub(super) tables: Vec<Table>,
+    /// One for each distinct table.
+    pub(super) triggers: Vec<Trigger>,
+}
+
+impl Mapping {
+    pub(super) fn new(tables: Vec<Table>) -> Self {
+        let mut triggers: Vec<Trigger> = Vec::new();
+        for Table { name: table, .. } in &tables {
+            if triggers.iter().any(|trigger| trigger.table == *table) {
+                continue;
+            }
+            let all = tables.iter().flat_map(|it| it.templates.iter().map(|own| (&it.name, own)));
+            let own = all.enumerate().filter(|(_, (name, _))| *name == table);
+            let templates =
+                Vec::from_iter(own.map(|(at, (_, (kind, it)))| (at, *kind, it.clone())));
+            let columns = BTreeSet::from_iter(templates.iter().flat_map(|(.., it)| it.columns()));
+            let columns = Vec::from_iter(columns.into_iter().cloned());
+            let name =
+                ChannelName::EMPTY.with(FORMAT_VERSION).with(&table.schema).with(&table.name);
+            let name = format!("weft_{:016x}", columns.iter().fold(name, ChannelName::with).hash);
+            triggers.push(Trigger { name, table: table.clone(), columns, templates });
+        }
+        Self { tables, triggers }
+    }
+
+    /// Returns the namespace of each template, in the order of the configuration.
+    pub(super) fn targets(&self) -> Vec<&str> {
+        self.tables.iter().flat_map(|it| it.templates.iter().map(|_| &*it.namespace)).collect()
+    }
+
+    /// Returns the changes that a notification stands for.
+    pub(super) fn changes(&self, channel: &str, payload: &str) -> Vec<Change> {
+        let trigger = self.triggers.iter().find(|trigger| trigger.name == channel);
+        let Some(Trigger { columns, templates, .. }) = trigger else { return Vec::new() };
+        let of_row = || {
+            let row: Vec<Value> = serde_json::from_str(payload).ok()?;
+            let mut changes = Vec::new();
+            for &(target, kind, ref template) in templates {
+                let texts =
+                    template.render(|name| row.get(columns.iter().position(|it| it == name)?))?;
+                changes.extend(texts.into_iter().map(|it| Change {
+                    target,
+                    kind,
+                    text: it.into(),
+                }));
+            }
+            Some(changes)
+        };
+        let flush = |&(target, ..): &(usize, _, _)| Change {
+            target,
+            kind: ChangeKind::All,
+            text: Vec::new(),
+        };
+        of_row().unwrap_or_else(|| templates.iter().map(flush).collect())
+    }
+}
