@@ -82,6 +82,7 @@ BENCHMARKS = {
         (VALKEY, "redis-benchmark"),
     ),
     "staleness": Benchmark(f"{LOCAL} staleness {JSON}", (REDIS, "cargo")),
+    "source": Benchmark("scripts/bench-source.sh", ("cargo",)),
     "failover": Benchmark(f"{LOCAL} regions"),
     "regions": Benchmark(
         f"{LOCAL} --peers 4 --publishers 2 --systems weft,weft-regions,nats,nats-regions"

@@ -290,7 +290,7 @@ def staleness(output: str) -> str:
 RENDERERS: dict[str, Callable[[str], str]] = {
     **dict.fromkeys(["invalidation", "hosts", "options", "regions"], cluster),
     **dict.fromkeys(["replicated", "reads", "failover", "dashboard"], summary),
-    **dict.fromkeys(["python", "python-recycle", "memory-shapes"], printed_markdown),
+    **dict.fromkeys(["python", "python-recycle", "memory-shapes", "source"], printed_markdown),
     **dict.fromkeys(["miss-cost", "packets"], with_targets),
     "service": service,
     "cache": cache,

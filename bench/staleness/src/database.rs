@@ -17,7 +17,7 @@ const STANDBY_DELAY: Duration = Duration::from_millis(300);
 
 /// A primary and its delayed standby.
 pub(crate) struct Database {
-    primary: PgPool,
+    pub(crate) primary: PgPool,
     standby: PgPool,
     pub(crate) primary_url: String,
     _servers: [Postgres; 2],
@@ -98,6 +98,12 @@ impl Table {
         Ok(sqlx::query_scalar(AssertSqlSafe(sql)).fetch_all(&self.primary).await?)
     }
 
+    /// Changes the writer's rows without the writer.
+    pub(crate) async fn update_directly(&self) -> Result<()> {
+        let Self { name, changed, primary, .. } = self;
+        execute(primary, format!("UPDATE {name} SET version = 1 WHERE id < {changed}")).await
+    }
+
     /// Keeps loads from returning their results until the guard is dropped.
     pub(crate) async fn hold_loads(&self) -> RwLockWriteGuard<'_, ()> {
         self.gate.write().await
@@ -148,8 +154,8 @@ pub(crate) async fn update(primary: &PgPool, table: &str, row: i32) -> sqlx::Res
     integer(primary, sql).await
 }
 
-async fn execute(server: &PgPool, sql: String) -> Result<()> {
-    sqlx::query(AssertSqlSafe(sql)).execute(server).await?;
+pub(crate) async fn execute(server: &PgPool, sql: String) -> Result<()> {
+    sqlx::raw_sql(AssertSqlSafe(sql)).execute(server).await?;
     Ok(())
 }
 

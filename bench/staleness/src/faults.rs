@@ -6,56 +6,54 @@
 use anyhow::Result;
 use futures_util::future::LocalBoxFuture;
 
-use crate::system::System;
+use crate::system::System::{self, Weft, WeftRepeating, WeftSource};
 use crate::trial::Trial;
 use crate::writer::Request;
 
 pub(crate) struct Fault {
     pub(crate) name: &'static str,
-    /// Whether Weft guarantees fresh values after this fault without `repeat_after`.
-    is_covered_by_default: bool,
+    /// The systems in which a stale value fails the benchmark.
+    pub(crate) covered_by: &'static [System],
     pub(crate) inject: fn(&mut Trial) -> LocalBoxFuture<'_, Result<()>>,
-}
-
-impl Fault {
-    /// Returns whether a stale value in `system` fails the benchmark.
-    pub(crate) fn is_covered_by(&self, system: System) -> bool {
-        system == System::WeftRepeating || (system == System::Weft && self.is_covered_by_default)
-    }
 }
 
 pub(crate) const FAULTS: &[Fault] = &[
     Fault {
         name: "Racing loads",
-        is_covered_by_default: true,
+        covered_by: &[Weft, WeftRepeating, WeftSource],
         inject: |trial| Box::pin(racing_loads(trial)),
     },
     Fault {
         name: "Cancelled write",
-        is_covered_by_default: true,
+        covered_by: &[Weft, WeftRepeating, WeftSource],
         inject: |trial| Box::pin(cancelled_write(trial)),
     },
     Fault {
         name: "Lagging standby",
-        is_covered_by_default: false,
+        covered_by: &[WeftRepeating],
         inject: |trial| Box::pin(lagging_standby(trial)),
     },
     Fault {
         name: "Killed writer",
-        is_covered_by_default: false,
+        covered_by: &[WeftRepeating, WeftSource],
         inject: |trial| Box::pin(killed_writer(trial)),
     },
     Fault {
         name: "Dropped connection",
-        is_covered_by_default: true,
+        covered_by: &[Weft, WeftRepeating, WeftSource],
         inject: |trial| Box::pin(dropped_connection(trial)),
+    },
+    Fault {
+        name: "Write that bypasses the application",
+        covered_by: &[WeftSource],
+        inject: |trial| Box::pin(bypassing_write(trial)),
     },
 ];
 
 /// Needs an agent in the mesh.
 pub(crate) const SOLE_ACKNOWLEDGER: Fault = Fault {
     name: "Killed writer, one acknowledger",
-    is_covered_by_default: false,
+    covered_by: &[WeftRepeating],
     inject: |trial| Box::pin(sole_acknowledger(trial)),
 };
 
@@ -115,6 +113,12 @@ async fn killed_writer(trial: &mut Trial) -> Result<()> {
 async fn sole_acknowledger(trial: &mut Trial) -> Result<()> {
     trial.network.disconnect_readers();
     killed_writer(trial).await
+}
+
+/// The rows change without a call to any cache, as in a migration or `psql`.
+async fn bypassing_write(trial: &mut Trial) -> Result<()> {
+    trial.warm(trial.table.rows()).await?;
+    trial.table.update_directly().await
 }
 
 /// Readers lose their connections to Redis, or their links to the writer, while it writes.

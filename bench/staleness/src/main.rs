@@ -1,12 +1,16 @@
 //! Counts the values that faults leave stale. Run it with `scripts/bench-local.sh staleness`.
 //!
 //! A [`trial`] subjects one [`system`] to one of the [`faults`]. Its readers run in this process,
-//! and its [`writer`] in a child process.
+//! and its [`writer`] in a child process. [`source`] is a second benchmark with the same
+//! dependencies.
 
 mod database;
 mod faults;
+mod follower;
+mod marker;
 mod network;
 mod report;
+mod source;
 mod system;
 mod trial;
 mod wait;
@@ -39,8 +43,8 @@ const EXIT_INTERRUPTED: u8 = 130;
 /// Count the values that faults leave stale in Weft, in moka with Redis Pub/Sub, and in Redis.
 ///
 /// Starts a PostgreSQL primary, a delayed standby and Redis on loopback, and removes them at the
-/// end. Exits 1 if Weft leaves a value stale after a fault that its settings cover, which with
-/// repeat_after is every fault. Exits 4 if the benchmark cannot run.
+/// end. Exits 1 if Weft leaves a value stale after a fault that its settings cover. Exits 4 if the
+/// benchmark cannot run.
 #[derive(Parser)]
 #[command(bin_name = "scripts/bench-local.sh staleness")]
 struct Args {
@@ -53,6 +57,9 @@ struct Args {
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     output: Format,
+    /// Run the benchmark of scripts/bench-source.sh instead, with this agent
+    #[arg(long, hide = true)]
+    source: Option<PathBuf>,
     /// Run a trial's writer, with this configuration
     #[arg(long, hide = true)]
     writer: Option<String>,
@@ -83,13 +90,19 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    // Dropping the comparison stops its processes and removes their files.
+    let benchmark = async {
+        match &args.source {
+            Some(agent) => source::run(agent, args.quick).await.map(|()| ExitCode::SUCCESS),
+            None => compare(args).await,
+        }
+    };
+    // Dropping the benchmark stops its processes and removes their files.
     tokio::select! {
         biased;
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
         _ = hangup.recv() => {}
-        result = compare(args) => return result,
+        result = benchmark => return result,
     }
     Ok(EXIT_INTERRUPTED.into())
 }
@@ -120,7 +133,7 @@ async fn compare(args: &Args) -> Result<ExitCode> {
             eprintln!("staleness: {}: {}", fault.name, system.name());
             (fault.inject)(&mut trial).await?;
         }
-        let must_be_fresh = fault.is_covered_by(system);
+        let must_be_fresh = fault.covered_by.contains(&system);
         let at_least = if args.quick { Duration::ZERO } else { OBSERVATION };
         let at_most = if must_be_fresh { OBSERVATION } else { at_least };
         let counts = trial.observe(at_least, at_most).await?;

@@ -25,12 +25,12 @@ impl Outcome {
 pub(crate) fn print_table(outcomes: &[Outcome]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     for group in outcomes.chunk_by(|a, b| a.fault == b.fault) {
-        writeln!(out, "\n{:34}{:>10}{:>10}", group[0].fault, "left stale", "queries")?;
+        writeln!(out, "\n{:36}{:>10}{:>10}", group[0].fault, "left stale", "queries")?;
         for outcome in group {
             let Counts { stale, values, queries } = outcome.counts;
             let stale = format!("{stale} of {values}");
             let verdict = if outcome.has_failed() { "  FAIL" } else { "" };
-            writeln!(out, "  {:32}{stale:>10}{queries:>10}{verdict}", outcome.system)?;
+            writeln!(out, "  {:34}{stale:>10}{queries:>10}{verdict}", outcome.system)?;
         }
     }
     Ok(())

@@ -11,6 +11,7 @@ use serde::Serialize;
 use weft_test_support::servers::Server;
 
 use crate::database::{Database, Table};
+use crate::follower::Follower;
 use crate::network::{AGENT, Addresses, Network, READERS, WRITER};
 use crate::system::{Client, ClientConfig, System};
 use crate::writer::{Request, Writer, WriterConfig};
@@ -49,6 +50,7 @@ pub(crate) struct Trial {
     pub(crate) writer: Writer,
     pub(crate) table: Table,
     pub(crate) network: Network,
+    follower: Option<Follower>,
     _agent: Option<Server>,
 }
 
@@ -60,7 +62,8 @@ impl Trial {
         let network = Network::start(setting.redis.addr()).await?;
         let addresses = network.addresses(AGENT)?;
         let agent = setting.agent.as_ref().map(|binary| start_agent(binary, &name, addresses));
-        let members = READERS + 1 + usize::from(agent.is_some());
+        let has_source = system == System::WeftSource;
+        let members = READERS + 1 + usize::from(agent.is_some() || has_source);
         let config = |host| {
             let addresses = network.addresses(host)?;
             anyhow::Ok(ClientConfig { system, name: name.clone(), host, members, addresses })
@@ -71,8 +74,14 @@ impl Trial {
             rows: table.changed_rows(),
         })?;
         let readers = (0..READERS).map(async |host| Client::start(&config(host)?).await);
-        let readers = try_join_all(readers).await?;
-        let trial = Self { system, readers, writer, table, network, _agent: agent };
+        let follower = async {
+            if !has_source {
+                return Ok(None);
+            }
+            Follower::start(&setting.database, &config(AGENT)?).await.map(Some)
+        };
+        let (readers, follower) = tokio::try_join!(try_join_all(readers), follower)?;
+        let trial = Self { system, readers, writer, table, network, follower, _agent: agent };
         trial.catch_up().await?;
         try_join_all(trial.readers.iter().map(Client::settle)).await?;
         Ok(trial)
@@ -105,8 +114,11 @@ impl Trial {
         Ok(())
     }
 
-    /// Waits until the readers have applied the writer's invalidations so far.
+    /// Waits until the readers have applied the writer's and the follower's invalidations so far.
     pub(crate) async fn catch_up(&self) -> Result<()> {
+        if let Some(follower) = &self.follower {
+            self.catch_up_to(Some(&follower.token().await?)).await?;
+        }
         self.catch_up_to(self.writer.request(Request::Token).await?.as_deref()).await
     }
 

@@ -32,14 +32,15 @@ fn assert_stale<const SYSTEMS: usize>(args: &[&str], expected: &[(&str, [u64; SY
 }
 
 #[test]
-fn repeated_and_announced_writes_survive_every_fault() {
-    // Weft with defaults, Weft with repeats and announcements, moka, and Redis.
+fn each_system_survives_only_the_faults_that_it_covers() {
+    // Weft with defaults, with repeats and announcements, and with a source; then moka and Redis.
     let expected = [
-        ("Racing loads", [0, 0, 0, ALL]),
-        ("Cancelled write", [0, 0, ALL, ALL]),
-        ("Lagging standby", [ALL, 0, ALL, ALL]),
-        ("Killed writer", [ALL, 0, ALL, ALL]),
-        ("Dropped connection", [0, 0, 0, 0]),
+        ("Racing loads", [0, 0, 0, 0, ALL]),
+        ("Cancelled write", [0, 0, 0, ALL, ALL]),
+        ("Lagging standby", [ALL, 0, ALL, ALL, ALL]),
+        ("Killed writer", [ALL, 0, 0, ALL, ALL]),
+        ("Dropped connection", [0, 0, 0, 0, 0]),
+        ("Write that bypasses the application", [ALL, ALL, 0, ALL, ALL]),
     ];
     assert_stale(&[], &expected);
 }

@@ -4,9 +4,12 @@ use anyhow::Result;
 use futures_util::future::BoxFuture;
 use redis::aio::{ConnectionManager, ConnectionManagerConfig};
 use serde::{Deserialize, Serialize};
+use weft::Mesh;
 
 use crate::network::Addresses;
-use crate::wait::TIMEOUT;
+use crate::wait::{self, TIMEOUT};
+
+pub(crate) const NAMESPACE: &str = "rows";
 
 /// Changes a row in the database when it is awaited, and returns the new value.
 pub(crate) type Update = BoxFuture<'static, sqlx::Result<i32>>;
@@ -16,17 +19,21 @@ pub(crate) enum System {
     Weft,
     /// With `repeat_after` and announced writes.
     WeftRepeating,
+    /// With default caches, and a peer that follows the table.
+    WeftSource,
     Moka,
     Redis,
 }
 
 impl System {
-    pub(crate) const ALL: [Self; 4] = [Self::Weft, Self::WeftRepeating, Self::Moka, Self::Redis];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Weft, Self::WeftRepeating, Self::WeftSource, Self::Moka, Self::Redis];
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Weft => "Weft, defaults",
             Self::WeftRepeating => "Weft, repeated and announced",
+            Self::WeftSource => "Weft with a source configured",
             Self::Moka => "moka with Redis Pub/Sub",
             Self::Redis => "Redis alone",
         }
@@ -45,6 +52,20 @@ pub(crate) struct ClientConfig {
 }
 
 impl ClientConfig {
+    /// Joins the trial's mesh, and waits for all of its hosts.
+    pub(crate) async fn join(&self) -> Result<Mesh> {
+        let mesh = Mesh::builder(&self.name)
+            .name(format!("host-{}", self.host))
+            .bind(self.addresses.bind)
+            .advertise(self.addresses.advertise)
+            .seed(self.addresses.seed.to_string())
+            .min_members(self.members)
+            .start()
+            .await?;
+        wait::until("the mesh has formed", async || Ok(mesh.ready().await)).await?;
+        Ok(mesh)
+    }
+
     pub(super) fn redis(&self) -> Result<redis::Client> {
         Ok(redis::Client::open(format!("redis://{}", self.addresses.redis))?)
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::Result;
 use weft::{Cache, Mesh};
 
-use super::config::{ClientConfig, System, Update};
+use super::config::{ClientConfig, NAMESPACE, System, Update};
 use crate::database::Table;
-use crate::wait::{self, TIMEOUT};
+use crate::wait::TIMEOUT;
 
 /// Must exceed the standby's lag, and the time from an announcement to its commit.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
@@ -19,16 +19,8 @@ pub(crate) struct Peer {
 
 impl Peer {
     pub(super) async fn start(config: &ClientConfig) -> Result<Self> {
-        let mesh = Mesh::builder(&config.name)
-            .name(format!("host-{}", config.host))
-            .bind(config.addresses.bind)
-            .advertise(config.addresses.advertise)
-            .seed(config.addresses.seed.to_string())
-            .min_members(config.members)
-            .start()
-            .await?;
-        wait::until("the mesh has formed", async || Ok(mesh.ready().await)).await?;
-        let mut builder = mesh.cache_builder("rows");
+        let mesh = config.join().await?;
+        let mut builder = mesh.cache_builder(NAMESPACE);
         if config.system == System::WeftRepeating {
             builder = builder.repeat_after(REPEAT_AFTER).announce_writes();
         }

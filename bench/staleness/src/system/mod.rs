@@ -11,7 +11,7 @@ mod pub_sub;
 use anyhow::Result;
 
 use self::cache_aside::CacheAside;
-pub(crate) use self::config::{ClientConfig, System, Update};
+pub(crate) use self::config::{ClientConfig, NAMESPACE, System, Update};
 use self::mesh::Peer;
 use self::pub_sub::PubSubCache;
 use crate::database::Table;
@@ -26,7 +26,9 @@ pub(crate) enum Client {
 impl Client {
     pub(crate) async fn start(config: &ClientConfig) -> Result<Self> {
         Ok(match config.system {
-            System::Weft | System::WeftRepeating => Self::Weft(Peer::start(config).await?),
+            System::Weft | System::WeftRepeating | System::WeftSource => {
+                Self::Weft(Peer::start(config).await?)
+            }
             System::Moka => Self::Moka(PubSubCache::start(config).await?),
             System::Redis => Self::Redis(CacheAside::start(config).await?),
         })

@@ -1,0 +1,11 @@
+//! Percentiles, and the verdict on a target.
+
+/// Returns the sample that `percent` % of `samples` precede. There must be at least one.
+pub(super) fn percentile(samples: &mut [f64], percent: usize) -> f64 {
+    samples.sort_by(f64::total_cmp);
+    samples[(samples.len() - 1) * percent / 100]
+}
+
+pub(super) fn verdict(result: f64, at_most: f64) -> &'static str {
+    if result <= at_most { "Yes" } else { "No" }
+}
