@@ -476,3 +476,42 @@ fn forms_of_other_servers_are_accepted_or_explained() {
         assert!(shown.contains(expected), "{text}: {shown}");
     }
 }
+
+#[cfg(feature = "postgres")]
+mod sources {
+    use super::*;
+
+    const FILE: &str = "[[source]]\nurl = 'postgres://db/shop'\n[[source.table]]\n\
+                        table = 'My \"Users\"'\nnamespace = 'users'\nkeys = ['{id}']\n";
+
+    fn loaded(text: &str) -> AgentConfig {
+        resolve(&[&file::parse("weft.toml", text).expect("valid")]).expect("valid")
+    }
+
+    #[test]
+    fn source_errors_name_the_line_and_the_remedy() {
+        for (old, new, expected) in [
+            ("[[source]]", "[source]", ":1: start each source with the line [[source]]"),
+            ("[[source.table]]", "[source.table]", "with the line [[source.table]]"),
+            ("keys", "key", ":6: unknown key \"key\" in a source table; did you mean \"keys\""),
+            ("['{id}']", "'{id}'", ":6: keys: expected an array of strings"),
+            ("['{id}']", "[]", ":3: the table has no keys or tags"),
+            ("{id}", "{id", ":3: invalid key \"{id\": end the column's name with }"),
+            ("postgres:", "mysql:", ":1: url: not a PostgreSQL URL"),
+            (FILE, &FILE.repeat(2), ":7: the source at weft.toml:1 has the same database"),
+        ] {
+            let error = error_for(&FILE.replace(old, new));
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn source_prints_as_it_loads_and_changes_only_at_a_restart() {
+        let config = loaded(FILE);
+        let printed = loaded(&source::print(&config.sources, true));
+        assert_eq!(reload::restart_changes(&config, &printed), [""; 0]);
+        let changed = loaded(&FILE.replace("{id}", "user:*"));
+        assert_eq!(reload::restart_changes(&config, &changed), ["source"]);
+        assert!(changed.warnings.concat().contains("is not read as a list or pattern"));
+    }
+}

@@ -1,1 +1,119 @@
+//! Simulates rosters and their gossip in virtual time, and checks their findings from outside.
 
+use weft_proto::rng::Rng;
+use weft_test_support::seeds::sweep;
+
+use super::*;
+
+const PEERS: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Bug {
+    /// A peer keeps an entry without a follower to itself.
+    DoesNotRepeat,
+    /// A peer keeps a retirement to itself.
+    RetiresLocally,
+}
+
+#[derive(Default)]
+struct Peer {
+    roster: SourceRoster,
+    /// The mapping that it follows.
+    mapping: Option<u64>,
+    /// Its copy of each peer's metadata, including its own.
+    facts: [Facts; PEERS],
+}
+
+fn codes(roster: &SourceRoster) -> Vec<&str> {
+    roster.findings().iter().map(|finding| &*finding.code).collect()
+}
+
+/// Restarts peers with random mappings or none, and retires findings. Returns the first wrong report.
+fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
+    let (mut rng, mut now, mut peers) = (Rng::new(seed), Instant::ZERO, <[Peer; PEERS]>::default());
+    // The mapping that the operator expects to be followed.
+    let mut wanted = None;
+    for step in 1..=30 {
+        let at = rng.below(PEERS);
+        let remedy = peers[at].roster.findings().first().map(|finding| finding.remedy.clone());
+        let name = remedy.iter().flat_map(|it| it.split([' ', '`'])).find(|it| is_source_name(it));
+        if let Some(name) = name.filter(|_| rng.below(3) == 0) {
+            assert!(peers[at].roster.retire(name));
+            wanted = peers.iter().find_map(|peer| peer.mapping);
+        } else {
+            let mapping = [Some(1), Some(2), None, None, None][rng.below(5)];
+            peers[at] = Peer { mapping, ..Peer::default() };
+            peers[at].facts[at]
+                .extend(mapping.map(|it| announcement(7, step * 1_000, it, "users")));
+            wanted = mapping.or(wanted);
+        }
+        for second in 0..30 {
+            now += Duration::from_secs(1);
+            for to in 0..PEERS {
+                for from in (0..PEERS).filter(|_| second > 8 || rng.below(3) == 0) {
+                    peers[to].facts[from] = peers[from].facts[from].clone();
+                }
+                let Peer { roster, facts, .. } = &mut peers[to];
+                let mut changed = roster.update(now, ["a", "b", "c", "d"].into_iter().zip(&*facts));
+                changed.retain(|_, value| match bug {
+                    Some(Bug::DoesNotRepeat) => !value.starts_with(UNFOLLOWED),
+                    Some(Bug::RetiresLocally) => !value.starts_with(RETIRED),
+                    None => true,
+                });
+                facts[to].extend(changed);
+            }
+        }
+        let followed = BTreeSet::from_iter(peers.iter().filter_map(|peer| peer.mapping));
+        let missing = wanted.filter(|it| !followed.contains(it)).map(|_| "source_unfollowed");
+        let expected =
+            Vec::from_iter(missing.or((followed.len() > 1).then_some("source_mappings_differ")));
+        if let Some(actual) = peers.iter().map(|it| codes(&it.roster)).find(|it| *it != expected) {
+            return Err(format!("step {step}: {actual:?} instead of {expected:?}"));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn every_peer_reports_exactly_the_missing_follower() {
+    for seed in sweep(0..30) {
+        assert_eq!(simulate(seed, None), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn checker_finds_injected_bugs() {
+    for bug in [Bug::DoesNotRepeat, Bug::RetiresLocally] {
+        assert!((0..30).any(|seed| simulate(seed, Some(bug)).is_err()), "{bug:?}");
+    }
+}
+
+#[test]
+fn entry_of_format_1_is_reported_after_the_grace() {
+    let entry = ("weft.source.1.1f".to_owned(), "follows a b shop.public.users (x)".to_owned());
+    assert_eq!(announcement(31, 10, 11, "shop.public.users (x)"), entry);
+    let (mut roster, start) = (SourceRoster::default(), Instant::ZERO);
+    roster.update(start, [("a", &Facts::from([entry]))].into_iter());
+    assert!(!roster.retire("source-000000000000000a"), "it has a follower");
+    let repeated = roster.update(start, [].into_iter());
+    assert_eq!(repeated["weft.source.1.1f.seen"], "unfollowed a b shop.public.users (x)");
+    assert_eq!((codes(&roster), roster.deadline()), (vec![], Some(start + GRACE)));
+    roster.update(start + GRACE, [].into_iter());
+    assert_eq!((codes(&roster), roster.deadline()), (vec!["source_unfollowed"], None));
+}
+
+#[test]
+fn arbitrary_metadata_stays_within_the_limits() {
+    let (mut rng, mut roster, mut now) = (Rng::new(1), SourceRoster::default(), Instant::ZERO);
+    let words = [FOLLOWS, RETIRED, "", "é", "-1", "0", "1", "2", "3", "4", "ffffffffffffffff"];
+    for _ in 0..50 {
+        let facts = Facts::from_iter((0..200).map(|_| {
+            let value = Vec::from_iter((0..rng.below(8)).map(|_| words[rng.below(words.len())]));
+            (format!("{KEY_PREFIX}{}", rng.below(2_000)), value.join(" "))
+        }));
+        now += GRACE;
+        roster.update(now, [("a", &facts)].into_iter());
+        assert!(roster.entries.len().max(roster.repeated.len()) <= ENTRIES_MAX);
+    }
+    assert_eq!((roster.entries.len(), roster.findings().len()), (ENTRIES_MAX, LISTED_MAX));
+}

@@ -1,23 +1,14 @@
 //! The connections of a source's follower.
-//!
-//! Each follower finds DDL by comparing two of its own checks, so a new one cannot see what
-//! happened before its first. It may rely on the publisher for that only once the publisher has
-//! seen it too. A heartbeat therefore ends in a hash of the sender's last check, and a follower
-//! whose own check differs ignores it.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-// The hash is shared within one task.
-use std::sync::atomic::Ordering::Relaxed;
 
 use sqlx::postgres::{PgConnectOptions, PgListener};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::catalog::{self, Inspection, QUEUE_PROBLEM};
 use super::name::literal;
+use super::witness::Witness;
 use super::{Source, Verdict};
-use crate::follow::ChannelName;
-use crate::follow::election::Heartbeat;
 use crate::follow::feed::{Check, Control, Fault, FaultKind, Feed, Listener, Message};
 use crate::follow::postgres::{expect_server, identify, next_notification, open_listener};
 
@@ -34,11 +25,12 @@ const SERVER_VERSION_MIN: u32 = 14;
 pub(super) struct Rows {
     source: Arc<Source>,
     heartbeats: String,
+    witness: Arc<Witness>,
 }
 
 impl Rows {
-    pub(super) fn new(source: &Source, heartbeats: String) -> Self {
-        Self { source: Arc::new(source.clone()), heartbeats }
+    pub(super) fn new(source: &Source, heartbeats: String, witness: Witness) -> Self {
+        Self { source: Arc::new(source.clone()), heartbeats, witness: Arc::new(witness) }
     }
 
     async fn options(&self) -> Result<PgConnectOptions, Fault> {
@@ -64,16 +56,17 @@ impl Feed for Rows {
             return Err(Fault::new(FaultKind::Unverified, problem));
         }
         let server = identify(&mut connection).await?;
-        Ok(Sender { connection, server, feed: self.clone(), previous: None, state: Arc::default() })
+        Ok(Sender { connection, server, feed: self.clone(), previous: None })
     }
 
-    async fn subscribe(&self, control: &mut Sender) -> Result<Receiver, Fault> {
+    async fn subscribe(&self, _: &mut Sender) -> Result<Receiver, Fault> {
+        self.witness.observe([]);
         let mut listener = open_listener(self.options().await?).await?;
         sqlx::raw_sql(LISTENER_SETTINGS).execute(&mut listener).await?;
         let mut channels = Vec::from_iter(self.source.mapping.triggers.iter().map(|it| &*it.name));
         channels.push(&self.heartbeats);
         listener.listen_all(channels).await?;
-        Ok(Receiver { listener, feed: self.clone(), state: Arc::clone(&control.state) })
+        Ok(Receiver { listener, feed: self.clone() })
     }
 }
 
@@ -82,8 +75,6 @@ pub(super) struct Sender {
     server: String,
     feed: Rows,
     previous: Option<Inspection>,
-    /// A hash of `previous`.
-    state: Arc<AtomicU64>,
 }
 
 impl Sender {
@@ -100,7 +91,7 @@ impl Control for Sender {
     }
 
     async fn send(&mut self, text: &str) -> Result<(), Fault> {
-        let text = format!("{text} {:x}", self.state.load(Relaxed));
+        let text = self.feed.witness.mark(text);
         notify(&mut self.connection, &self.feed.heartbeats, &text).await
     }
 
@@ -116,7 +107,7 @@ impl Control for Sender {
             }
         }
         let state = inspection.versions.values().chain(&inspection.skips);
-        self.state.store(state.fold(ChannelName::EMPTY, ChannelName::with).hash, Relaxed);
+        feed.witness.observe(state);
         let unverified = previous.insert(inspection).problems.first().cloned();
         Ok(Check { unverified, was_replaced: false })
     }
@@ -138,7 +129,6 @@ async fn notify(connection: &mut PgConnection, channel: &str, text: &str) -> Res
 pub(super) struct Receiver {
     listener: PgListener,
     feed: Rows,
-    state: Arc<AtomicU64>,
 }
 
 impl Listener for Receiver {
@@ -148,16 +138,9 @@ impl Listener for Receiver {
             let (channel, payload) = (notification.channel(), notification.payload());
             if channel != self.feed.heartbeats {
                 return Ok(Message::Changes(self.feed.source.mapping.changes(channel, payload)));
-            } else if let Some(text) = accept(payload, self.state.load(Relaxed)) {
+            } else if let Some(text) = self.feed.witness.accept(payload) {
                 return Ok(Message::Heartbeat(text.to_owned()));
             }
         }
     }
-}
-
-/// Returns the text of a probe, or of a heartbeat whose sender has seen the same `state`.
-pub(super) fn accept(payload: &str, state: u64) -> Option<&str> {
-    let (text, theirs) = payload.rsplit_once(' ')?;
-    (u64::from_str_radix(theirs, 16) == Ok(state) || Heartbeat::decode(text).is_none())
-        .then_some(text)
 }

@@ -1,1 +1,142 @@
+//! Tests of the parts of a source that need no server. `agent/tests/source` has the others.
 
+use serde_json::json;
+
+use super::name::TableName;
+use super::*;
+use crate::follow::election::Invalidation;
+use crate::follow::feed::{Change, ChangeKind};
+
+fn table(name: &str, namespace: &str, keys: &[&str], tags: &[&str]) -> Table {
+    Table::new(name, namespace, keys, tags).expect("a valid table")
+}
+
+/// `row` has the values in the alphabetical order of their columns.
+fn texts(template: &str, row: &serde_json::Value) -> Vec<String> {
+    let mapping = Mapping::new(vec![table("t", "n", &[template], &[])]);
+    let changes = mapping.changes(&mapping.triggers[0].name, &row.to_string());
+    changes.into_iter().map(|it| String::from_utf8(it.text).expect("UTF-8")).collect()
+}
+
+#[test]
+fn template_gives_each_spelling_once() {
+    let cases: [(&str, _, &[&str]); 7] = [
+        ("{b}:{a}", json!([i64::MIN, "é"]), &["é:-9223372036854775808"]),
+        ("{{{A b}}}-{\"c}\"\"\"}", json!([1, 2]), &["{1}-2"]),
+        ("{a}", json!([null]), &["\\N", "None"]),
+        ("{a}", json!([true]), &["true", "True"]),
+        ("{a}", json!(["\\N"]), &["\\\\N", "\\N"]),
+        ("{a}/{b}", json!(["x/y", ":"]), &["x\\/y/:", "x/y/:"]),
+        ("lists", json!([]), &["lists"]),
+    ];
+    for (template, row, expected) in cases {
+        assert_eq!(texts(template, &row), expected, "{template}");
+    }
+}
+
+#[test]
+fn template_matches_the_keys_of_rust() {
+    for text in ["", "a", "a:b", "\\", "\\N", "\\\\N", "\\:", "日本"] {
+        for (template, row, key) in [
+            ("{a}", json!([text]), weft::key(text)),
+            ("user:{a}", json!([text]), weft::key(("user", text))),
+            ("{a}:{b}", json!([text, false]), weft::key((text, false))),
+        ] {
+            assert!(texts(template, &row).contains(&key.to_string()), "{template}: {key}");
+        }
+    }
+}
+
+#[test]
+fn unreadable_notification_flushes_only_the_targets_of_its_table() {
+    let mapping =
+        Mapping::new(vec![table("a", "a", &["{id}"], &[]), table("b", "b", &[], &["{id}"])]);
+    for payload in ["", "[]", "[1.5]", "[[1]]", "{\"id\":1}", "1"] {
+        let flush = Change { target: 1, kind: ChangeKind::All, text: Vec::new() };
+        assert_eq!(mapping.changes(&mapping.triggers[1].name, payload), [flush], "{payload}");
+    }
+}
+
+#[test]
+fn table_names_keep_their_text() {
+    for (text, shown) in [
+        ("users", "public.users"),
+        ("Shop.My Users", r#""Shop"."My Users""#),
+        (r#""a.b"."c""d""#, r#""a.b"."c""d""#),
+        (r#"a.b"c"#, r#"a."b""c""#),
+    ] {
+        assert_eq!(TableName::parse(text).expect(text).to_string(), shown);
+    }
+    for text in ["", "a.", ".a", "a.b.c", "\"a", "\"a\"b", "a\nb", &"x".repeat(64)] {
+        assert!(TableName::parse(text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn url_errors_and_names_omit_the_password() {
+    for url in [
+        "postgres://u:hunter2",
+        "postgres://u:1/hunter2@h/d",
+        "postgres://u:1#hunter2@h/d",
+        "postgres://u:1?hunter2@h/d",
+        "postgres://u:hunter2@a,b/d",
+        "postgres://h/d?pasword=hunter2",
+        "postgres://h/d&password=hunter2",
+        "postgres://h/d?sslmode=require?password=hunter2",
+        "postgres://u:hunter2@h/d?password_file=f",
+    ] {
+        assert!(!Address::parse(url).expect_err(url).contains("hunter2"), "{url}");
+    }
+    let address = Address::parse("postgres://u:a@hunter2@h:1/d").expect("a valid URL");
+    assert_eq!(format!("{address:?}"), "h:1/d");
+}
+
+/// A follower accepts only this function under this name, and databases keep it across upgrades.
+#[test]
+fn trigger_of_format_1_is_still_accepted() {
+    let mapping =
+        Mapping::new(vec![table("public.users", "users", &["{id}"], &["team:{team_id}"])]);
+    let installed = include_str!("../../../tests/source-1.sql").split("$function$").nth(1);
+    assert_eq!(installed, Some(&*script::function_body(&mapping.triggers[0])));
+}
+
+#[tokio::test]
+async fn changes_are_published_in_the_order_of_the_configuration() {
+    let mapping =
+        Mapping::new(vec![table("a", "inner", &["{id}"], &[]), table("b", "outer", &[], &["all"])]);
+    let mesh = Mesh::standalone("shop").start().await.expect("a standalone mesh");
+    let mut watch = mesh.watch(weft::WatchFilter::default()).await;
+    let rows = [(1, "[]"), (0, "[1]"), (1, "[]"), (0, "[2]")];
+    let changes = rows.map(|(at, row)| mapping.changes(&mapping.triggers[at].name, row)).concat();
+    let publisher =
+        Publisher { mesh: &mesh, targets: &mapping.targets(), report: &Report::default() };
+    publisher.publish(Invalidation::Changes(changes)).await.expect("an open mesh");
+    mesh.invalidate_all("end").await.expect("an open mesh");
+    for expected in ["inner", "inner", "outer", "end"] {
+        let Some(weft::WatchEvent::Applied(applied)) = watch.next().await else { panic!("a gap") };
+        assert_eq!(applied.namespace, expected);
+    }
+}
+
+#[tokio::test]
+async fn heartbeat_counts_only_from_a_member_that_saw_the_same_tables() {
+    const HEARTBEAT: &str = "beef 17 16 0";
+    let start = async |name: &str, seed: Option<&Mesh>| {
+        let builder = Mesh::builder("shop").name(name).bind(([127, 0, 0, 1], 0).into());
+        builder.seeds(seed.map(|it| it.status().addr.to_string())).start().await.expect("a port")
+    };
+    let own = start("a", None).await;
+    let (member, stranger) = (start("b", Some(&own)).await, start("b", None).await);
+    own.wait_for(|status| status.members_alive == 2).await;
+    let [own, member, stranger] = [&own, &member, &stranger].map(Witness::new);
+    assert_eq!(own.accept(&own.mark(HEARTBEAT)), Some(HEARTBEAT));
+    assert_eq!(own.accept(&member.mark(HEARTBEAT)), Some(HEARTBEAT));
+    assert_eq!(own.accept(&stranger.mark(HEARTBEAT)), None);
+
+    let truncated = ["another file node".to_owned()];
+    own.observe(&truncated);
+    assert_eq!(own.accept(&member.mark(HEARTBEAT)), None);
+    assert_eq!(own.accept(&member.mark("probe 1")), Some("probe 1"));
+    member.observe(&truncated);
+    assert_eq!(own.accept(&member.mark(HEARTBEAT)), Some(HEARTBEAT));
+}
