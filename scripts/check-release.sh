@@ -57,6 +57,7 @@ check_demo() {
     cat "$work/demo.log" "$work/demo.json" >&2
     fail "the demo failed in the $1 for $arch"
   fi
+  run_in "$2" source sql --config weft.toml --drop > /dev/null || fail "the $1 lacks the feature postgres"
   echo "$arch $1: $(run_in "$2" version), $(jq -r '"\(.published) published, \(.lost) lost"' "$work/demo.json")"
 }
 
@@ -67,7 +68,7 @@ check_files() {
     "$1"/share/{zsh/*/_weft,fish/*/weft.fish} "$1/lib/systemd/system/weft.service"; do
     [ -s "$file" ] || fail "${file#"$work/"} is missing or empty"
   done
-  zgrep -q '^==== tokio ' "$1/share/doc/weft/THIRD-PARTY.gz" || fail "licence notices are missing"
+  zgrep -q '^==== sqlx ' "$1/share/doc/weft/THIRD-PARTY.gz" || fail "licence notices are missing"
 }
 
 check_archive() {
