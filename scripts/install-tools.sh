@@ -17,7 +17,7 @@ has() { command -v "$1" > /dev/null; }
 
 known=(
   actionlint cargo-deny cargo-nextest chromium curl faketime firefox-esr groupadd ip iptables jq kcat
-  mariadbd mdbook memcached nats-server nginx node openssl postgres prometheus
+  mariadbd mdbook memcached nats-server nginx node openssl pgbouncer postgres prometheus
   prometheus-redis-exporter python3 python3-dev python3.10 python3.14 qemu redis-8.8 redis-server
   script shasum shellcheck skopeo systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd weed
 )
@@ -28,8 +28,8 @@ missing=()
 need() { has "$1" || missing+=("${@:2}"); }
 for tool in "$@"; do
   case $tool in
-    chromium | curl | faketime | firefox-esr | iptables | jq | kcat | openssl | shellcheck | skopeo \
-      | umoci | vagrant | valgrind) need "$tool" "$tool" ;;
+    chromium | curl | faketime | firefox-esr | iptables | jq | kcat | openssl | pgbouncer | shellcheck \
+      | skopeo | umoci | vagrant | valgrind) need "$tool" "$tool" ;;
     -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' scripts/install-tools.sh; echo "Tools: ${known[*]}"; exit ;;
     groupadd) need groupadd passwd ;;
     ip) need ip iproute2 ;;

@@ -57,11 +57,11 @@ build_agents() {
 }
 test_agents() { step "agents" nextest_run agents 'not test(::released::)' --run-ignored only; }
 
-tools[servers]="cargo-nextest curl kcat mariadbd memcached nats-server nginx openssl postgres
-  redis-8.8 redis-server valkey-9.1 varnishd weed"
+tools[servers]="cargo-nextest curl kcat mariadbd memcached nats-server nginx openssl pgbouncer
+  postgres redis-8.8 redis-server valkey-9.1 varnishd weed"
 build_servers() {
-  step "servers: build" nextest_build servers --package=weft-{bench-staleness,broker,resp,store} \
-    --test={brokers,differential,sinks,staleness,stores}
+  step "servers: build" nextest_build servers --package=weft-{agent,bench-staleness,broker,resp,store} \
+    --test={brokers,differential,sinks,source,staleness,stores}
 }
 test_servers() { step "servers" nextest_run servers 'all()'; }
 

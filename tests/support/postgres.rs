@@ -4,6 +4,7 @@
 //! that Debian has installed, and then the `PATH`.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -45,24 +46,61 @@ impl Postgres {
         format!("postgres://weft@{}/postgres?sslmode=disable", self.0.addr())
     }
 
+    /// Returns the address that the server listens on.
+    pub const fn addr(&self) -> SocketAddr {
+        self.0.addr()
+    }
+
+    /// Stops the server without a checkpoint, if it runs.
+    pub fn crash(&mut self) {
+        // SIGKILL would leave its backends and its shared memory behind.
+        self.0.stop(Signal::QUIT);
+    }
+
+    /// Shuts the server down if it runs, and starts it with the same port and data.
+    pub fn restart(&mut self) {
+        self.0.stop(Signal::INT);
+        let starts = |server: &Server| server.log().matches("system is ready to accept").count();
+        let before = starts(&self.0);
+        self.0.restart();
+        wait_until("PostgreSQL accepts queries", START_TIMEOUT, || starts(&self.0) > before);
+    }
+
+    /// Starts PgBouncer in front of this server. It connects every client as `user`.
+    pub fn pgbouncer(&self, user: &str, pool_mode: &str) -> Server {
+        let mut pooler = Server::new(|directory, port| {
+            let settings = format!(
+                "[databases]\npostgres = host=127.0.0.1 port={} user={user}\n\
+                 [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
+                 auth_type = any\npool_mode = {pool_mode}\n",
+                self.addr().port()
+            );
+            let file = directory.join("pgbouncer.ini");
+            fs::write(&file, settings).expect("a writable directory");
+            set_mode(directory, 0o755);
+            set_mode(&file, 0o644);
+            let mut command = unprivileged(Path::new("pgbouncer"));
+            command.arg(file);
+            command
+        });
+        pooler.restart();
+        pooler
+    }
+
     fn start(prepare: impl FnOnce(&Path, u16) -> Command) -> Self {
         let mut server = Self(Server::new(|directory, port| {
             let mut command = prepare(directory, port);
             command.arg("--fsync=off");
             command
         }));
-        server.0.restart();
-        wait_until("PostgreSQL accepts queries", START_TIMEOUT, || {
-            server.0.log().contains("database system is ready to accept")
-        });
+        server.restart();
         server
     }
 }
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // SIGKILL would leave its backends and its shared memory behind.
-        self.0.stop(Signal::QUIT);
+        self.crash();
     }
 }
 
@@ -77,9 +115,8 @@ pub fn prepare_primary(directory: &Path, port: u16) -> Command {
 fn prepare(mut initialize: Command, directory: &Path, port: u16) -> Command {
     let data = directory.join("data");
     fs::create_dir(&data).expect("a writable directory");
-    for (path, mode) in [(directory, 0o755), (&data, 0o700)] {
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("a new directory");
-    }
+    set_mode(directory, 0o755);
+    set_mode(&data, 0o700);
     if geteuid().is_root() {
         chown(&data, Some(NOBODY), Some(NOBODY)).expect("root can change owners");
     }
@@ -106,6 +143,10 @@ pub fn program(name: &str) -> Command {
     let debian = versions.map(|version| version.path().join("bin").join(name));
     let found = debian.filter(|path| path.exists()).max();
     unprivileged(&found.unwrap_or_else(|| PathBuf::from(name)))
+}
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("a new file or directory");
 }
 
 fn unprivileged(program: &Path) -> Command {

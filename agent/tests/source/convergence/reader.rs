@@ -1,0 +1,61 @@
+//! An application that keeps every user and every team's member list cached.
+
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+
+use weft::{Cache, EntryOptions, Mesh};
+use weft_test_support::wait_until;
+
+use super::writer::{IDS, TEAMS};
+use crate::agents::POLL_INTERVAL;
+use crate::harness::Session;
+use crate::support::TIMEOUT;
+
+/// Reloads missing entries on a thread, until it is dropped.
+pub(super) struct Reader {
+    cache: Cache<String>,
+    _running: SyncSender<()>,
+}
+
+impl Reader {
+    pub(super) fn start(mesh: &Mesh, url: String) -> Self {
+        let cache: Cache<String> = mesh.cache("users").expect("a new namespace");
+        let (running, stopped) = sync_channel(0);
+        let reader = Self { cache: cache.clone(), _running: running };
+        std::thread::spawn(move || {
+            let mut session = None;
+            while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let open = session.map_or_else(|| Session::open(&url), Ok);
+                session = open.and_then(|mut it| reload(&cache, &mut it).map(|()| it)).ok();
+            }
+        });
+        reader
+    }
+
+    /// Waits until every entry is cached and equals the database.
+    pub(super) fn assert_converges(&self, database: &mut Session) {
+        for (key, sql, _) in entries() {
+            let expected = Some(database.run(&sql));
+            let description = format!("{key} goes from {:?} to {expected:?}", self.cache.get(&key));
+            wait_until(&description, TIMEOUT, || self.cache.get(&key) == expected);
+        }
+    }
+}
+
+fn reload(cache: &Cache<String>, session: &mut Session) -> sqlx::Result<()> {
+    for (key, sql, options) in entries().filter(|(key, ..)| cache.get(key).is_none()) {
+        let reservation = cache.reserve(key);
+        reservation.fill_with_options(session.try_run(&sql)?, &options);
+    }
+    Ok(())
+}
+
+/// Returns each entry's key, query and tag. An absent row is cached as an empty string.
+fn entries() -> impl Iterator<Item = (String, String, EntryOptions)> {
+    let select = "SELECT string_agg(users::text, '' ORDER BY id) FROM users WHERE";
+    let users =
+        IDS.map(move |id| (id.to_string(), format!("{select} id = {id}"), EntryOptions::new()));
+    users.chain(TEAMS.map(move |team| {
+        let options = EntryOptions::new().tag(format!("team:{team}"));
+        (format!("members-{team}"), format!("{select} team = {team}"), options)
+    }))
+}

@@ -1,0 +1,146 @@
+//! Several followers, and what the other peers report about them.
+
+use std::time::Duration;
+
+use sqlx::postgres::PgListener;
+use tokio::time::timeout;
+use weft::{Finding, Mesh};
+use weft_test_support::wait_until;
+
+use crate::agents::Agent;
+use crate::harness::{
+    Config, Database, Deployment, Entries, USERS, block_on, finding, is_publisher, join, table,
+    users,
+};
+use crate::support::{TIMEOUT, loopback_agent, weft_at};
+
+const UNFOLLOWED: &str = "source_unfollowed";
+const MAPPINGS_DIFFER: &str = "source_mappings_differ";
+
+/// Allows for failure detection, the grace period and the gossip of member metadata.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Two suffice. The others allow for probes, and for the standby's first check of the catalog.
+const HEARTBEATS_UNTIL_CHECKPOINT: usize = 6;
+
+#[test]
+fn standby_takes_over_without_a_flush() {
+    let (app, first, cache) = Deployment::followed(USERS, &[users()]);
+    cache.fill(&["2"]);
+    let second = app.follower("second");
+    wait_until("the standby joins", TIMEOUT, || second.alive() == 3);
+    wait_for_standby(&app.database);
+    assert!(!is_publisher(&second));
+    first.kill();
+    app.assert_follows_users(&cache);
+    assert!(is_publisher(&second));
+    assert_eq!(second.metric("weft_source_flushes_total").unwrap(), 0.0);
+    assert!(cache.has("2"));
+}
+
+#[test]
+fn followers_with_different_templates_both_publish_and_are_reported() {
+    let (mut app, old, cache) = Deployment::followed(USERS, &[users()]);
+    app.tables[0] = table("users", "users", &["{name}"], &[]);
+    let new = start_reconfigured(&mut app, &cache);
+    wait_for_report(&app.mesh, MAPPINGS_DIFFER);
+    wait_until("both followers report it", REPORT_TIMEOUT, || {
+        [&old, &new].iter().all(|follower| finding(follower, MAPPINGS_DIFFER).is_some())
+    });
+    app.invalidates(&cache, &["2", "Bob"], || app.database.write("DELETE FROM users WHERE id = 2"));
+
+    assert!(old.terminate(TIMEOUT).success());
+    wait_for_no_report(&app.mesh, MAPPINGS_DIFFER);
+    app.invalidates(&cache, &["Cy"], || app.database.write("DELETE FROM users WHERE id = 3"));
+}
+
+#[test]
+fn follower_with_fewer_namespaces_does_not_replace_one_with_more() {
+    let (mut app, _old, _) = Deployment::followed(USERS, &[users()]);
+    let names = Entries::new(&app.mesh, "names");
+    app.tables.push(table("users", "names", &["{name}"], &[]));
+    let new = start_reconfigured(&mut app, &names);
+    app.invalidates(&names, &["Bob"], || app.database.write("DELETE FROM users WHERE id = 2"));
+    assert!(new.terminate(TIMEOUT).success());
+    let message = wait_for_report(&app.mesh, UNFOLLOWED).message;
+    assert!(message.contains("names") && !message.contains("barrier"), "{message}");
+}
+
+#[test]
+fn killed_follower_is_reported_until_another_one_starts() {
+    let (app, follower, cache) = Deployment::followed(USERS, &[users()]);
+    assert!(report(&app.mesh, UNFOLLOWED).is_none());
+    follower.kill();
+    wait_for_report(&app.mesh, UNFOLLOWED);
+
+    cache.fill(&["2"]);
+    app.database.write("DELETE FROM users WHERE id = 2");
+    let replacement = app.follower("replacement");
+    wait_for_no_report(&app.mesh, UNFOLLOWED);
+    app.settle(&replacement);
+    assert!(!cache.has("2"));
+}
+
+#[test]
+fn stopped_follower_is_reported_by_late_joiners_until_the_source_is_forgotten() {
+    let (app, follower, _) = Deployment::followed(USERS, &[users()]);
+    assert!(follower.terminate(TIMEOUT).success());
+    let remedy = wait_for_report(&app.mesh, UNFOLLOWED).remedy;
+
+    let seed = app.mesh.status().addr;
+    let library = join("late-library", Some(seed));
+    let agent = Agent::start(loopback_agent("late-agent").with("--seed", seed));
+    wait_for_report(&library, UNFOLLOWED);
+    wait_until("the agent reports it", REPORT_TIMEOUT, || finding(&agent, UNFOLLOWED).is_some());
+
+    let source =
+        remedy.split([' ', '`', '\'']).find(|word| word.starts_with("source-")).expect(&remedy);
+    let (code, _, stderr) = weft_at(agent.http(), &["forget", source]);
+    assert_eq!(code, 0, "{stderr}");
+    wait_for_no_report(&app.mesh, UNFOLLOWED);
+    wait_for_no_report(&library, UNFOLLOWED);
+    wait_until("the agent forgets it", REPORT_TIMEOUT, || finding(&agent, UNFOLLOWED).is_none());
+}
+
+/// Installs the triggers of the changed `app.tables`, and starts a follower of them.
+fn start_reconfigured(app: &mut Deployment, names: &Entries) -> Agent {
+    app.config = Config::new(&app.database.url("follower"), &app.tables);
+    app.database.psql(&app.config.script()).succeeds();
+    let follower = app.follower("second");
+    app.settle(&follower);
+    // The first follower also serves the barriers, but only this one publishes names.
+    names.loses(&["Ada"], || app.database.write("DELETE FROM users WHERE id = 1"));
+    follower
+}
+
+/// Waits until a second follower has received a checkpoint, after which its buffer has no gap.
+fn wait_for_standby(database: &Database) {
+    let listeners = "FROM pg_stat_activity WHERE state = 'idle' AND query LIKE 'LISTEN%'";
+    wait_until("both listen", TIMEOUT, || {
+        database.admin(&format!("SELECT count(*) {listeners}")) == "2"
+    });
+    let channel =
+        database.admin(&format!("SELECT substring(query FROM 'weft:[0-9a-f]+') {listeners}"));
+    block_on(async {
+        let mut listener = PgListener::connect(&database.url("writer")).await.expect("connect");
+        listener.listen(&channel).await.expect("listen");
+        for _ in 0..HEARTBEATS_UNTIL_CHECKPOINT {
+            timeout(TIMEOUT, listener.recv()).await.expect("a heartbeat").expect("a connection");
+        }
+    });
+}
+
+fn report(mesh: &Mesh, code: &str) -> Option<Finding> {
+    mesh.health().findings.into_iter().find(|finding| finding.code == code)
+}
+
+#[track_caller]
+fn wait_for_report(mesh: &Mesh, code: &str) -> Finding {
+    wait_until(code, REPORT_TIMEOUT, || report(mesh, code).is_some());
+    report(mesh, code).expect("the finding lasts")
+}
+
+#[track_caller]
+fn wait_for_no_report(mesh: &Mesh, code: &str) {
+    wait_until(&format!("{code} ends"), REPORT_TIMEOUT, || report(mesh, code).is_none());
+}

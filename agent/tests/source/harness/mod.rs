@@ -1,0 +1,25 @@
+//! A database, its configuration, and the peers that follow and cache it.
+
+mod config;
+mod database;
+mod deployment;
+mod outcome;
+mod peers;
+
+use std::sync::LazyLock;
+
+use tokio::runtime::Runtime;
+
+pub(crate) use self::config::{Config, table};
+pub(crate) use self::database::{Database, Session, url};
+pub(crate) use self::deployment::{Deployment, USERS, users};
+pub(crate) use self::outcome::Outcome;
+pub(crate) use self::peers::{
+    Entries, finding, is_publisher, join, wait_for_failure, wait_for_recovery,
+};
+
+/// Runs `future` on a runtime whose tasks continue while the test blocks.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
+    RUNTIME.block_on(future)
+}

@@ -1,0 +1,26 @@
+//! Tests of the PostgreSQL source, with real agents, a real server and caches without expiry.
+//!
+//! `scripts/test-full.sh servers` runs them. `POSTGRES_BIN` selects another version of PostgreSQL.
+
+#[expect(dead_code, reason = "shared with the target `process`")]
+#[path = "../process/agents.rs"]
+mod agents;
+#[cfg(target_os = "linux")]
+#[expect(dead_code, reason = "only `agents` needs it")]
+#[path = "../process/netns/mod.rs"]
+mod netns;
+#[expect(dead_code, reason = "shared with the target `process`")]
+#[path = "../process/support.rs"]
+mod support;
+
+mod harness;
+
+mod check;
+mod convergence;
+mod faults;
+mod followers;
+mod migrations;
+mod passwords;
+mod queue;
+mod rows;
+mod script;
