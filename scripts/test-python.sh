@@ -11,6 +11,8 @@
 #                      PostgreSQL) on every interpreter, instead of only on `python3`
 #   --python=VERSION   uses only one interpreter: 3.10, 3.14, or `default` for `python3`
 #
+# POSTGRES_BIN names a directory with PostgreSQL's programs, to use instead of the installed ones.
+#
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -59,7 +61,7 @@ run_test() {
     if runs_servers "$version"; then
       install_uwsgi "$version"
     else
-      options+=(--ignore=python/tests/test_{postgres,servers}.py)
+      options+=(--ignore=python/tests/test_{follow,follow_rows,postgres,servers}.py)
     fi
     PATH=$venv/bin:$PATH step "$("$venv/bin/python" --version)" pytest "${options[@]}" python/tests
   done

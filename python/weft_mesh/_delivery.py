@@ -74,7 +74,7 @@ def hand_over(peer: Peer) -> Wait[None]:
     if problem and (state.warned_at is None or now >= state.warned_at + _WARNING_INTERVAL_S):
         state.warned_at = now
         logger.warning("an invalidation is queued, but not confirmed: %s", problem)
-    _report_splits(peer)
+    report_splits(peer)
 
 
 def flush(peer: Peer, deadline: float) -> Wait[None]:
@@ -82,7 +82,7 @@ def flush(peer: Peer, deadline: float) -> Wait[None]:
     deadline += max(0, peer.state.settled_at - monotonic())
     yield from until_time(peer.state.settled_at)
     yield from join(peer, deadline)
-    _report_splits(peer)
+    report_splits(peer)
     if problem := peer.problem or (yield from _confirm(peer, deadline, by_all=True)):
         raise MeshError(f"invalidations are not confirmed: {problem}")
     peer.state.has_unconfirmed, peer.state.silence = False, None
@@ -112,7 +112,8 @@ def _is_still_silent(peer: Peer, problem: str) -> bool:
     return not silence[1].poll() or len(peer.members()) == 1
 
 
-def _report_splits(peer: Peer) -> None:
+def report_splits(peer: Peer) -> None:
+    """Logs each other mesh of the application once."""
     state: PeerState = peer.state
     for cause, warning in state.detector.warnings(peer) if _native.running_peer() is peer else ():
         if cause not in state.reported_splits:

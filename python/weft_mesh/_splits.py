@@ -35,8 +35,8 @@ class Detector:
     """Compares one peer's mesh with the others on its host."""
 
     def __init__(self, settings: Settings, plan: Plan, project: Path) -> None:
-        self.settings, self._plan, self._next_search_at = settings, plan, 0.0
-        self._description = _describe(settings, plan, project)
+        self.settings, self.plan, self._next_search_at = settings, plan, 0.0
+        self.description = _describe(settings, plan, project)
         self._is_unseeded_container = not (
             settings.seed or settings.bind or settings.runtime_dir
         ) and (
@@ -52,11 +52,11 @@ class Detector:
         # Only tests separate their meshes by directory on purpose.
         choices = (settings.cluster, os.environ.get("PYTEST_CURRENT_TEST") and settings.runtime_dir)
         lines = [
-            _digest(Path(self._plan.roster).parent.resolve()),
-            self._plan.name_prefix,
+            _digest(Path(self.plan.roster).parent.resolve()),
+            self.plan.name_prefix,
             " ".join(map(_digest, [*named, *paths, *copies][:_IDENTITIES_MAX])),
             " ".join(_digest(choice) if choice else "-" for choice in choices),
-            self._description,
+            self.description,
         ]
         return "\n".join(lines)
 
@@ -65,7 +65,7 @@ class Detector:
         for mesh, pid in dict(peer.other_meshes()).items():
             warning = (
                 f"process {pid} of this application is in another mesh ({mesh}), so it misses the "
-                f"invalidations of this one ({self._description}); {_REMEDY}, or give each its own "
+                f"invalidations of this one ({self.description}); {_REMEDY}, or give each its own "
                 "WEFT_CLUSTER if they share no data"
             )
             yield mesh, warning
@@ -75,12 +75,12 @@ class Detector:
         for mesh, pid in peer.unlisted_meshes() if is_due or is_fresh else ():
             warning = (
                 f"process {pid} is in another mesh (at {mesh}), and its application is unknown, as "
-                f"with version 0.1.1; if it needs this one's invalidations ({self._description}), "
+                f"with version 0.1.1; if it needs this one's invalidations ({self.description}), "
                 f"{_REMEDY}"
             )
             yield mesh, warning
         if self._is_unseeded_container and all(
-            name.startswith(self._plan.name_prefix) for name in peer.members()
+            name.startswith(self.plan.name_prefix) for name in peer.members()
         ):
             yield "container", _CONTAINER_WARNING
 

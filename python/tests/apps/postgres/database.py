@@ -88,13 +88,19 @@ class Database:
 
 @contextlib.contextmanager
 def primary_and_standby():
-    initdb = ["initdb", "--username=weft", "--auth=trust", "--encoding=UTF8", "--locale=C"]
-    with _server(initdb) as primary:
+    with new_primary() as primary:
         primary.execute(SCHEMA)
-        backup = ["pg_basebackup", f"--dbname={_url(primary.info.port)}", "--checkpoint=fast"]
-        backup += ["--write-recovery-conf"]
-        with _server(backup, f"--recovery_min_apply_delay={STANDBY_DELAY_MS}") as standby:
+        with standby_of(primary, f"--recovery_min_apply_delay={STANDBY_DELAY_MS}") as standby:
             yield Database(primary, standby)
+
+
+def new_primary():
+    return _server(["initdb", "--username=weft", "--auth=trust", "--encoding=UTF8", "--locale=C"])
+
+
+def standby_of(primary, *flags):
+    backup = ["pg_basebackup", f"--dbname={url_of(primary.info.port)}", "--checkpoint=fast"]
+    return _server([*backup, "--write-recovery-conf"], *flags)
 
 
 @contextlib.contextmanager
@@ -117,7 +123,7 @@ def _server(initialize, *flags):
 
             try:
                 eventually(is_ready)
-                with psycopg.connect(_url(port), autocommit=True) as connection:
+                with psycopg.connect(url_of(port), autocommit=True) as connection:
                     yield connection
             finally:
                 # SIGKILL would leave its backends and its shared memory behind.
@@ -127,12 +133,14 @@ def _server(initialize, *flags):
 
 def _program(name):
     """Finds one of PostgreSQL's programs, which Debian installs outside the PATH."""
+    if directory := os.environ.get("POSTGRES_BIN"):
+        return Path(directory, name).absolute()
     found = max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), default=shutil.which(name))
     assert found, f"{name} is missing; run scripts/install-tools.sh postgres"
     return found
 
 
-def _url(port):
+def url_of(port):
     return f"postgres://weft@{HOST}:{port}/postgres?sslmode=disable"
 
 
