@@ -4,7 +4,7 @@
 #
 # Builds the agent and bench/staleness in release mode.
 #
-#   scripts/bench-source.sh                    full run, as Markdown (about three minutes)
+#   scripts/bench-source.sh                    full run, as Markdown (about four minutes)
 #   scripts/bench-source.sh --quick            one round, fewer rows
 #   TMPDIR=/mnt/ssd scripts/bench-source.sh    keeps the 2 GB of data there instead of in /var/tmp
 #

@@ -35,7 +35,8 @@ pub(super) async fn measure(setting: &Setting, rows: i32) -> Result<String> {
     let is_empty = async || Ok(keys.iter().all(|key| agent.cache.get(key).is_none()));
     wait::until("the update has invalidated the cache", is_empty).await?;
     marker::catch_up(&setting.pool, "bulk", &agent.cache).await?;
-    let extra = agent.memory_mib("VmHWM:")? - before;
+    // The kernel updates the peak lazily, so it can fall when pages are reclaimed.
+    let extra = agent.memory_mib("VmHWM:")?.max(before) - before;
 
     Ok(format!(
         "| Update of {} million rows | Result | Target | Met |\n\
