@@ -11,6 +11,7 @@ use weft_proto::spread::PathFault;
 use weft_proto::stream::OriginState;
 use weft_proto::time::Now;
 
+use super::sources::REPEATERS;
 use super::{Station, Surroundings};
 use crate::view::{
     Flushes, HorizonPolicy, HorizonStatus, Member, MemberState, Metrics, MulticastStatus,
@@ -34,7 +35,9 @@ impl Station {
             .map(|(identity, state)| self.member(identity, state, surroundings))
             .collect();
         let live = members.iter().filter(|member| member.state.is_live());
-        for (key, value) in self.sources.update(now.at, live.map(|it| (&*it.name, &it.facts))) {
+        let older = live.clone().filter(|it| it.boot < self.peer.node.config().boot.0).count();
+        let facts = live.map(|member| (&*member.name, &member.facts));
+        for (key, value) in self.sources.update(now.at, older < REPEATERS, facts) {
             surroundings.set_fact(&key, &value);
         }
         let (absent, metrics) = (self.absent_members(now), self.metrics(surroundings));

@@ -1,9 +1,9 @@
 //! Reports the database tables that no agent follows any more. For Weft's own crates.
 //!
 //! A follower has one metadata entry for each of its pairs of table and namespace. Every peer
-//! remembers the entry of the follower that started last, so a new mapping replaces the old one. If
-//! no live member follows that mapping, the peers repeat the entry in their own metadata. It then
-//! outlives each of them, until a follower starts or an operator retires it.
+//! remembers the entry of the follower that started last, so a new mapping replaces the old one, and
+//! reports it while no live member follows that mapping. Once that follower has gone, the oldest
+//! peers repeat the entry in their own metadata, so that it reaches new peers.
 //!
 //! The key is `weft.source.1.ID`, where 1 is the format's version. The value is
 //! `STATE STAMP MAPPING LABEL`, with hexadecimal numbers. The highest stamp wins, and then a
@@ -25,6 +25,8 @@ use crate::log;
 pub const TABLES_MAX: usize = 128;
 /// The entries that a peer remembers. At the limit, it forgets the retired ones.
 const ENTRIES_MAX: usize = 4 * TABLES_MAX;
+/// The oldest peers, which repeat entries. If all did, each would store a copy for every member.
+pub(super) const REPEATERS: usize = 8;
 /// The findings of each code, and the tables that one finding names.
 const LISTED_MAX: usize = 4;
 /// Allows for the restart of a follower, and for the news of one to reach a new peer.
@@ -34,7 +36,7 @@ const KEY_PREFIX: &str = "weft.source.1.";
 /// Ends the key of a repeated entry, so that it does not replace that of a follower.
 const REPEAT_SUFFIX: &str = ".seen";
 const FOLLOWS: &str = "follows";
-const UNFOLLOWED: &str = "unfollowed";
+const EXPECTED: &str = "expected";
 const RETIRED: &str = "retired";
 
 type Facts = BTreeMap<String, String>;
@@ -91,6 +93,8 @@ pub(super) struct SourceRoster {
     report_at: BTreeMap<String, Instant>,
     /// The entries that this peer repeats in its metadata.
     repeated: BTreeMap<String, Entry>,
+    /// Whether an operator has retired an entry here, which only this peer can tell the others.
+    has_retired: bool,
     deadline: Option<Instant>,
     findings: Vec<Finding>,
 }
@@ -100,39 +104,48 @@ impl SourceRoster {
     pub(super) fn update<'a>(
         &mut self,
         now: Instant,
+        is_repeater: bool,
         members: impl Iterator<Item = (&'a str, &'a Facts)>,
     ) -> Facts {
-        // For each table, the name of one follower of each mapping.
-        let mut followers: BTreeMap<&str, BTreeMap<u64, &str>> = BTreeMap::new();
+        // Each distinct set of tables and mappings, with the name of one agent that follows it.
+        let mut followers = BTreeMap::new();
+        let mut running = BTreeSet::new();
         for (name, facts) in members {
+            let mut followed = BTreeMap::new();
             let facts = facts.range::<str, _>((Bound::Included(KEY_PREFIX), Bound::Unbounded));
             for (key, value) in facts.take_while(|(key, _)| key.starts_with(KEY_PREFIX)) {
                 let Some((state, entry)) = Entry::decode(value) else { continue };
                 if state == FOLLOWS {
-                    followers.entry(key).or_default().insert(entry.mapping, name);
+                    followed.insert(&**key, entry.mapping);
+                    running.insert(entry.stamp);
                 }
                 self.merge(key.strip_suffix(REPEAT_SUFFIX).unwrap_or(key), entry);
+            }
+            if !followed.is_empty() {
+                followers.insert(followed, name);
             }
         }
         let (mut changed, mut differences) = (Facts::new(), BTreeMap::<_, Vec<_>>::new());
         let previous = std::mem::take(&mut self.report_at);
         for (key, entry) in &mut self.entries {
-            let mappings = followers.remove(&**key).unwrap_or_default();
-            if mappings.len() > 1 {
-                let names = BTreeSet::from_iter(mappings.values().copied().take(LISTED_MAX));
+            let own =
+                followers.iter().filter_map(|(tables, name)| Some((*tables.get(&**key)?, *name)));
+            let (mappings, names): (BTreeSet<u64>, BTreeSet<&str>) = own.unzip();
+            if names.len() > 1 {
                 differences.entry(names).or_default().push(entry.label.clone());
             }
             // A follower that started before the retired one must be missed too when it stops.
-            if let Some(&mapping) = mappings.keys().next().filter(|_| entry.is_retired) {
+            if let Some(&mapping) = mappings.first().filter(|_| entry.is_retired) {
                 entry.stamp = entry.stamp.saturating_add(1);
                 (entry.is_retired, entry.mapping) = (false, mapping);
-            } else if mappings.contains_key(&entry.mapping) {
-                continue;
-            } else if !entry.is_retired {
+            } else if !entry.is_retired && !mappings.contains(&entry.mapping) {
                 self.report_at.insert(key.clone(), *previous.get(key).unwrap_or(&(now + GRACE)));
             }
-            if self.repeated.insert(key.clone(), entry.clone()).as_ref() != Some(entry) {
-                let state = if entry.is_retired { RETIRED } else { UNFOLLOWED };
+            if (is_repeater || self.has_retired)
+                && !running.contains(&entry.stamp)
+                && self.repeated.insert(key.clone(), entry.clone()).as_ref() != Some(entry)
+            {
+                let state = if entry.is_retired { RETIRED } else { EXPECTED };
                 changed.insert(format!("{key}{REPEAT_SUFFIX}"), entry.encode(state));
             }
         }
@@ -148,6 +161,7 @@ impl SourceRoster {
                 (entry.is_retired, is_known) = (true, true);
             }
         }
+        self.has_retired |= is_known;
         is_known
     }
 
@@ -196,11 +210,11 @@ impl SourceRoster {
         });
         let differences = differences.iter().take(LISTED_MAX).map(|(names, labels)| {
             let message = format!(
-                "{} have different mappings of {}, so one cannot take over from another",
-                Vec::from_iter(names.iter().copied()).join(" and "),
+                "{} follow {} with different [[source]] tables, so one cannot replace another",
+                Vec::from_iter(names.iter().copied().take(LISTED_MAX)).join(" and "),
                 list(labels)
             );
-            let remedy = "give them the same [[source]] tables";
+            let remedy = "restart them with the same tables";
             Finding::new(code::SOURCE_MAPPINGS_DIFFER, Severity::Warning, message, remedy)
         });
         let findings = Vec::from_iter(unfollowed.chain(differences));

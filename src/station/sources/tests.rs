@@ -18,6 +18,7 @@ enum Bug {
 #[derive(Default)]
 struct Peer {
     roster: SourceRoster,
+    boot: u64,
     /// The mapping that it follows.
     mapping: Option<u64>,
     /// Its copy of each peer's metadata, including its own.
@@ -42,7 +43,7 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
             wanted = peers.iter().find_map(|peer| peer.mapping);
         } else {
             let mapping = [Some(1), Some(2), None, None, None][rng.below(5)];
-            peers[at] = Peer { mapping, ..Peer::default() };
+            peers[at] = Peer { boot: step, mapping, ..Peer::default() };
             peers[at].facts[at]
                 .extend(mapping.map(|it| announcement(7, step * 1_000, it, "users")));
             wanted = mapping.or(wanted);
@@ -53,10 +54,12 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
                 for from in (0..PEERS).filter(|_| second > 8 || rng.below(3) == 0) {
                     peers[to].facts[from] = peers[from].facts[from].clone();
                 }
+                let older = peers.iter().filter(|it| it.boot < peers[to].boot).count();
                 let Peer { roster, facts, .. } = &mut peers[to];
-                let mut changed = roster.update(now, ["a", "b", "c", "d"].into_iter().zip(&*facts));
+                let mut changed =
+                    roster.update(now, older < 2, ["a", "b", "c", "d"].into_iter().zip(&*facts));
                 changed.retain(|_, value| match bug {
-                    Some(Bug::DoesNotRepeat) => !value.starts_with(UNFOLLOWED),
+                    Some(Bug::DoesNotRepeat) => !value.starts_with(EXPECTED),
                     Some(Bug::RetiresLocally) => !value.starts_with(RETIRED),
                     None => true,
                 });
@@ -76,7 +79,7 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
 
 #[test]
 fn every_peer_reports_exactly_the_missing_follower() {
-    for seed in sweep(0..30) {
+    for seed in sweep(0..100) {
         assert_eq!(simulate(seed, None), Ok(()), "seed {seed}");
     }
 }
@@ -93,13 +96,23 @@ fn entry_of_format_1_is_reported_after_the_grace() {
     let entry = ("weft.source.1.1f".to_owned(), "follows a b shop.public.users (x)".to_owned());
     assert_eq!(announcement(31, 10, 11, "shop.public.users (x)"), entry);
     let (mut roster, start) = (SourceRoster::default(), Instant::ZERO);
-    roster.update(start, [("a", &Facts::from([entry]))].into_iter());
+    roster.update(start, true, [("a", &Facts::from([entry]))].into_iter());
     assert!(!roster.retire("source-000000000000000a"), "it has a follower");
-    let repeated = roster.update(start, [].into_iter());
-    assert_eq!(repeated["weft.source.1.1f.seen"], "unfollowed a b shop.public.users (x)");
+    let repeated = roster.update(start, true, [].into_iter());
+    assert_eq!(repeated["weft.source.1.1f.seen"], "expected a b shop.public.users (x)");
     assert_eq!((codes(&roster), roster.deadline()), (vec![], Some(start + GRACE)));
-    roster.update(start + GRACE, [].into_iter());
+    roster.update(start + GRACE, true, [].into_iter());
     assert_eq!((codes(&roster), roster.deadline()), (vec!["source_unfollowed"], None));
+}
+
+#[test]
+fn followers_differ_only_if_they_share_a_table() {
+    let facts = |ids: &[u64]| Facts::from_iter(ids.iter().map(|&id| announcement(id, 1, 1, "t")));
+    for (other, expected) in [(&[1][..], 0), (&[2], 0), (&[1, 2], 1)] {
+        let mut roster = SourceRoster::default();
+        roster.update(Instant::ZERO, true, [("a", &facts(&[1])), ("b", &facts(other))].into_iter());
+        assert_eq!(codes(&roster), ["source_mappings_differ"].repeat(expected), "{other:?}");
+    }
 }
 
 #[test]
@@ -112,7 +125,7 @@ fn arbitrary_metadata_stays_within_the_limits() {
             (format!("{KEY_PREFIX}{}", rng.below(2_000)), value.join(" "))
         }));
         now += GRACE;
-        roster.update(now, [("a", &facts)].into_iter());
+        roster.update(now, true, [("a", &facts)].into_iter());
         assert!(roster.entries.len().max(roster.repeated.len()) <= ENTRIES_MAX);
     }
     assert_eq!((roster.entries.len(), roster.findings().len()), (ENTRIES_MAX, LISTED_MAX));
