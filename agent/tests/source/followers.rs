@@ -61,6 +61,7 @@ fn follower_with_fewer_namespaces_does_not_replace_one_with_more() {
     app.tables.push(table("users", "names", &["{name}"], &[]));
     let new = start_reconfigured(&mut app, &names);
     app.invalidates(&names, &["Bob"], || app.database.write("DELETE FROM users WHERE id = 2"));
+    wait_for_report(&app.mesh, MAPPINGS_DIFFER);
     assert!(new.terminate(TIMEOUT).success());
     let message = wait_for_report(&app.mesh, UNFOLLOWED).message;
     assert!(message.contains("names") && !message.contains("barrier"), "{message}");

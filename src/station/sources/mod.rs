@@ -218,8 +218,9 @@ impl SourceRoster {
             Finding::new(code::SOURCE_MAPPINGS_DIFFER, Severity::Warning, message, remedy)
         });
         let findings = Vec::from_iter(unfollowed.chain(differences));
-        for finding in findings.iter().filter(|it| !self.findings.contains(it)).cloned() {
-            log::warn!("{finding}");
+        for finding in findings.iter().filter(|it| !self.findings.contains(it)) {
+            let warning = finding.to_string();
+            log::warn!("{warning}");
         }
         self.findings = findings;
     }

@@ -68,8 +68,9 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         }
         let followed = BTreeSet::from_iter(peers.iter().filter_map(|peer| peer.mapping));
         let missing = wanted.filter(|it| !followed.contains(it)).map(|_| "source_unfollowed");
-        let expected =
-            Vec::from_iter(missing.or((followed.len() > 1).then_some("source_mappings_differ")));
+        let expected = Vec::from_iter(
+            missing.or_else(|| (followed.len() > 1).then_some("source_mappings_differ")),
+        );
         if let Some(actual) = peers.iter().map(|it| codes(&it.roster)).find(|it| *it != expected) {
             return Err(format!("step {step}: {actual:?} instead of {expected:?}"));
         }

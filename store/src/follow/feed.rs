@@ -29,6 +29,11 @@ pub(super) trait Control {
     /// Identifies the server and its role. A restart or failover changes the result.
     fn server(&self) -> &str;
 
+    /// Returns a hash of what the last check saw, which is the same for all followers of a server.
+    fn state(&self) -> u64 {
+        0
+    }
+
     /// Sends `text` on the heartbeat channel.
     async fn send(&mut self, text: &str) -> Result<(), Fault>;
 

@@ -5,6 +5,7 @@
 //! | `feed` | What a database adapter provides; `postgres`, `redis` and `source` implement it |
 //! | `session` | One subscription: receives events, proves that they arrive, and publishes them |
 //! | `election` | Chooses the follower that publishes, and handles failover |
+//! | `witness` | Decides which other followers this one can rely on |
 //! | `health` | Warns and invalidates while a follower has no proof that events arrive |
 //! | `publish` | Publishes an invalidation within a deadline |
 
@@ -21,6 +22,7 @@ mod session;
 pub mod source;
 #[cfg(test)]
 mod tests;
+mod witness;
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::time::Duration;

@@ -16,6 +16,7 @@ use super::feed::{CONNECT_TIMEOUT, Control, Fault, FaultKind, Feed, Listener, Me
 use super::health::Health;
 use super::publish::{Publisher, may_be_cached};
 use super::random_id;
+use super::witness::Witness;
 
 /// The deadline for a command, and for a probe to return.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -45,7 +46,7 @@ pub(super) async fn run(
     let mut control = step("connect", CONNECT_TIMEOUT, feed.connect()).await?;
     let listener = step("subscribe", CONNECT_TIMEOUT, feed.subscribe(&mut control)).await?;
     // The election starts only now, so that its catch-up invalidation follows the subscription.
-    let session = Session::new(health);
+    let session = Session::new(health, Witness::new(publisher.mesh));
     let working = async {
         session.probe(&mut control).await?;
         session.check(&mut control).await?;
@@ -67,6 +68,7 @@ pub(super) async fn run(
 struct Session<'a> {
     start: Instant,
     health: &'a Health<'a>,
+    witness: Witness<'a>,
     election: Mutex<Election>,
     /// Wakes `publish` when the election has new input.
     wake: Notify,
@@ -77,11 +79,12 @@ struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    fn new(health: &'a Health<'a>) -> Self {
+    fn new(health: &'a Health<'a>, witness: Witness<'a>) -> Self {
         let start = Instant::now();
         Self {
             start,
             health,
+            witness,
             election: Mutex::new(Election::new(random_id(), BufferLimits::DEFAULT)),
             wake: Notify::new(),
             received: watch::Sender::new(start),
@@ -106,7 +109,9 @@ impl<'a> Session<'a> {
                         continue;
                     };
                     self.health.heartbeat_from(heartbeat.sender);
-                    self.election().receive(Event::Heartbeat(heartbeat), now);
+                    if self.witness.counts(&text) {
+                        self.election().receive(Event::Heartbeat(heartbeat), now);
+                    }
                 }
             }
             self.wake.notify_one();
@@ -149,7 +154,7 @@ impl<'a> Session<'a> {
             loop {
                 let next_check = Instant::now() + CHECK_INTERVAL;
                 while let Ok(Some(heartbeat)) = timeout_at(next_check, heartbeats.recv()).await {
-                    let text = heartbeat.encode();
+                    let text = self.witness.mark(heartbeat);
                     step("send a heartbeat", COMMAND_TIMEOUT, control.send(&text)).await?;
                     if Instant::now() >= next_check {
                         break;
@@ -204,6 +209,7 @@ impl<'a> Session<'a> {
     /// Checks the server and acts on the result. Returns the fault if the feed is unverified.
     async fn check(&self, control: &mut impl Control) -> Result<Option<Fault>, Fault> {
         let check = step("check the server", COMMAND_TIMEOUT, control.check()).await?;
+        self.witness.observe(control.state());
         let fault = check.unverified.map(|reason| Fault::new(FaultKind::Unverified, reason));
         if let Some(fault) = &fault {
             self.health.unverified(fault.clone());

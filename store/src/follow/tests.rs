@@ -218,3 +218,25 @@ async fn heartbeat_channel_differs_between_regions() {
     assert_eq!(channel("eu").await, channel("eu").await);
     assert_ne!(channel("eu").await, channel("us").await);
 }
+
+#[tokio::test]
+async fn heartbeat_counts_only_from_a_member_that_saw_the_same_tables() {
+    const RELEASED: &str = "beef 17 16 0";
+    let start = async |name: &str, seed: Option<&Mesh>| {
+        let builder = Mesh::builder("shop").name(name).bind(([127, 0, 0, 1], 0).into());
+        builder.seeds(seed.map(|it| it.status().addr.to_string())).start().await.expect("a port")
+    };
+    let own = start("a", None).await;
+    let (member, stranger) = (start("b", Some(&own)).await, start("b", None).await);
+    own.wait_for(|status| status.members_alive == 2).await;
+    let [own, member, stranger] = [&own, &member, &stranger].map(witness::Witness::new);
+    let heartbeat = election::Heartbeat::decode(RELEASED).expect("a heartbeat");
+    assert_eq!(election::Heartbeat::decode(&own.mark(heartbeat)), Some(heartbeat));
+    assert!(own.counts(RELEASED));
+    let counted = || [&own, &member, &stranger].map(|it| own.counts(&it.mark(heartbeat)));
+    assert_eq!(counted(), [true, true, false]);
+    own.observe(1);
+    assert_eq!(counted(), [true, false, false]);
+    member.observe(1);
+    assert_eq!(counted(), [true, true, false]);
+}

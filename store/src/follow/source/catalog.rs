@@ -102,7 +102,7 @@ pub(super) async fn inspect(
         };
         inspection
             .problems
-            .extend(text("problem")?.or(fault.map(|it| format!("{it}; {REINSTALL}"))));
+            .extend(text("problem")?.or_else(|| Some(format!("{}; {REINSTALL}", fault?))));
         inspection.versions.insert(name, row.try_get("version")?);
     }
     if inspection.problems.is_empty() {

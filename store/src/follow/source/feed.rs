@@ -7,8 +7,8 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::catalog::{self, Inspection, QUEUE_PROBLEM};
 use super::name::literal;
-use super::witness::Witness;
 use super::{Source, Verdict};
+use crate::follow::ChannelName;
 use crate::follow::feed::{Check, Control, Fault, FaultKind, Feed, Listener, Message};
 use crate::follow::postgres::{expect_server, identify, next_notification, open_listener};
 
@@ -25,12 +25,11 @@ const SERVER_VERSION_MIN: u32 = 14;
 pub(super) struct Rows {
     source: Arc<Source>,
     heartbeats: String,
-    witness: Arc<Witness>,
 }
 
 impl Rows {
-    pub(super) fn new(source: &Source, heartbeats: String, witness: Witness) -> Self {
-        Self { source: Arc::new(source.clone()), heartbeats, witness: Arc::new(witness) }
+    pub(super) fn new(source: &Source, heartbeats: String) -> Self {
+        Self { source: Arc::new(source.clone()), heartbeats }
     }
 
     async fn options(&self) -> Result<PgConnectOptions, Fault> {
@@ -60,7 +59,6 @@ impl Feed for Rows {
     }
 
     async fn subscribe(&self, _: &mut Sender) -> Result<Receiver, Fault> {
-        self.witness.observe([]);
         let mut listener = open_listener(self.options().await?).await?;
         sqlx::raw_sql(LISTENER_SETTINGS).execute(&mut listener).await?;
         let mut channels = Vec::from_iter(self.source.mapping.triggers.iter().map(|it| &*it.name));
@@ -90,9 +88,13 @@ impl Control for Sender {
         &self.server
     }
 
+    fn state(&self) -> u64 {
+        let parts = self.previous.iter().flat_map(|it| it.versions.values().chain(&it.skips));
+        parts.fold(ChannelName::EMPTY, ChannelName::with).hash
+    }
+
     async fn send(&mut self, text: &str) -> Result<(), Fault> {
-        let text = self.feed.witness.mark(text);
-        notify(&mut self.connection, &self.feed.heartbeats, &text).await
+        notify(&mut self.connection, &self.feed.heartbeats, text).await
     }
 
     async fn check(&mut self) -> Result<Check, Fault> {
@@ -106,8 +108,6 @@ impl Control for Sender {
                 notify(connection, channel, "").await?;
             }
         }
-        let state = inspection.versions.values().chain(&inspection.skips);
-        feed.witness.observe(state);
         let unverified = previous.insert(inspection).problems.first().cloned();
         Ok(Check { unverified, was_replaced: false })
     }
@@ -133,14 +133,12 @@ pub(super) struct Receiver {
 
 impl Listener for Receiver {
     async fn receive(&mut self) -> Result<Message, Fault> {
-        loop {
-            let notification = next_notification(&mut self.listener).await?;
-            let (channel, payload) = (notification.channel(), notification.payload());
-            if channel != self.feed.heartbeats {
-                return Ok(Message::Changes(self.feed.source.mapping.changes(channel, payload)));
-            } else if let Some(text) = self.feed.witness.accept(payload) {
-                return Ok(Message::Heartbeat(text.to_owned()));
-            }
-        }
+        let notification = next_notification(&mut self.listener).await?;
+        let (channel, payload) = (notification.channel(), notification.payload());
+        Ok(if channel == self.feed.heartbeats {
+            Message::Heartbeat(payload.to_owned())
+        } else {
+            Message::Changes(self.feed.source.mapping.changes(channel, payload))
+        })
     }
 }

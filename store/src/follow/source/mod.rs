@@ -8,7 +8,6 @@
 //! | `address` | The URL and its password |
 //! | `script` | The SQL that installs the triggers |
 //! | `catalog` | Verifies the triggers, and detects the changes that fire none |
-//! | `witness` | Decides which other followers this one can rely on |
 //! | `feed` | The follower's connections |
 
 mod address;
@@ -20,7 +19,6 @@ mod script;
 mod template;
 #[cfg(test)]
 mod tests;
-mod witness;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +33,6 @@ use self::feed::Rows;
 use self::mapping::Mapping;
 pub use self::mapping::Table;
 pub use self::script::DROP_SCRIPT;
-use self::witness::Witness;
 use super::feed::{
     CONNECT_TIMEOUT, Control as _, Fault, FaultKind, Feed as _, Listener as _, Message, step,
 };
@@ -100,7 +97,7 @@ impl Source {
 
     /// Connects as a follower does, and verifies the server.
     pub async fn check(&self) -> Verdict {
-        let feed = Rows::new(self, format!("weft:{:016x}", random_id()), Witness::default());
+        let feed = Rows::new(self, format!("weft:{:016x}", random_id()));
         let verdict = async {
             let mut control = step("connect", CONNECT_TIMEOUT, feed.connect()).await?;
             let mut listener =
@@ -126,7 +123,7 @@ impl Source {
         let channel = ChannelName::new(mesh, "", b"source");
         let channel = self.mapping.tables.iter().fold(channel, |name, table| table.add_to(name));
         let publisher = Publisher { mesh, targets: &self.mapping.targets(), report: &report };
-        run(Rows::new(self, channel.finish(), Witness::new(mesh)), publisher, false).await;
+        run(Rows::new(self, channel.finish()), publisher, false).await;
     }
 }
 

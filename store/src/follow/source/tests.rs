@@ -117,26 +117,3 @@ async fn changes_are_published_in_the_order_of_the_configuration() {
         assert_eq!(applied.namespace, expected);
     }
 }
-
-#[tokio::test]
-async fn heartbeat_counts_only_from_a_member_that_saw_the_same_tables() {
-    const HEARTBEAT: &str = "beef 17 16 0";
-    let start = async |name: &str, seed: Option<&Mesh>| {
-        let builder = Mesh::builder("shop").name(name).bind(([127, 0, 0, 1], 0).into());
-        builder.seeds(seed.map(|it| it.status().addr.to_string())).start().await.expect("a port")
-    };
-    let own = start("a", None).await;
-    let (member, stranger) = (start("b", Some(&own)).await, start("b", None).await);
-    own.wait_for(|status| status.members_alive == 2).await;
-    let [own, member, stranger] = [&own, &member, &stranger].map(Witness::new);
-    assert_eq!(own.accept(&own.mark(HEARTBEAT)), Some(HEARTBEAT));
-    assert_eq!(own.accept(&member.mark(HEARTBEAT)), Some(HEARTBEAT));
-    assert_eq!(own.accept(&stranger.mark(HEARTBEAT)), None);
-
-    let truncated = ["another file node".to_owned()];
-    own.observe(&truncated);
-    assert_eq!(own.accept(&member.mark(HEARTBEAT)), None);
-    assert_eq!(own.accept(&member.mark("probe 1")), Some("probe 1"));
-    member.observe(&truncated);
-    assert_eq!(own.accept(&member.mark(HEARTBEAT)), Some(HEARTBEAT));
-}
