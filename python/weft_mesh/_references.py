@@ -12,6 +12,7 @@ import threading
 import types
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
+from pathlib import Path
 from typing import Any
 
 from . import _project
@@ -149,4 +150,8 @@ def _names_of(code: types.CodeType) -> tuple[set[str], set[str]]:
 
 @functools.lru_cache(_MEMO_MAX)
 def _is_library(package: str, file: str) -> bool:
-    return package in (__package__, *sys.stdlib_module_names) or _project.is_installed(file)
+    if package in (__package__, *sys.stdlib_module_names) or _project.is_installed(file):
+        return True
+    # `pip install --target` can use any directory.
+    directories = (it.parent for it in Path(file).parents if it.name == package)
+    return any(any(it.glob(f"{package}[-_]*.dist-info")) for it in directories)
