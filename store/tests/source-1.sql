@@ -9,6 +9,9 @@ BEGIN
   END IF;
   IF to_regnamespace('weft_source') IS NULL THEN
     CREATE SCHEMA weft_source;
+  ELSIF NOT has_schema_privilege('weft_source', 'CREATE') THEN
+    RAISE EXCEPTION USING MESSAGE = concat('another role owns the schema weft_source; as that role, ',
+      'run GRANT CREATE ON SCHEMA weft_source TO ', quote_ident(current_user));
   END IF;
   IF to_regclass('weft_source.skipped') IS NULL THEN
     CREATE SEQUENCE weft_source.skipped;
@@ -25,37 +28,36 @@ BEGIN
   BEGIN
     IF budget <= 0 THEN
       RETURN NULL;
-    ELSIF budget IS NULL THEN
-      budget := least(1048576, 8 * current_setting('max_notify_queue_pages', true)::bigint);
-      IF pg_notification_queue_usage() >= 0.1 THEN
-        budget := 0;
-        BEGIN
-          IF pg_try_advisory_xact_lock_shared(2003134068, 1) THEN
-            PERFORM nextval('weft_source.skipped'), set_config('weft_source.weft_a5425aee3c05e5bf', '0', true);
-            RETURN NULL;
-          END IF;
-        EXCEPTION WHEN OTHERS THEN NULL;
-        END;
-      END IF;
     END IF;
     BEGIN
-      old_row := json_build_array(OLD."id", OLD."team_id")::text;
-      new_row := json_build_array(NEW."id", NEW."team_id")::text;
-    EXCEPTION WHEN OTHERS THEN
-      BEGIN
-        EXECUTE 'SELECT json_build_array(($1)."id", ($1)."team_id")::text, json_build_array(($2)."id", ($2)."team_id")::text'
-        INTO old_row, new_row USING OLD, NEW;
-      EXCEPTION WHEN OTHERS THEN NULL;
-      END;
+      IF budget IS NOT NULL OR pg_notification_queue_usage() < 0.1 THEN
+        BEGIN
+          old_row := json_build_array(OLD."id", OLD."team_id")::text;
+          new_row := json_build_array(NEW."id", NEW."team_id")::text;
+        EXCEPTION WHEN OTHERS THEN
+          BEGIN
+            EXECUTE 'SELECT json_build_array(($1)."id", ($1)."team_id")::text, json_build_array(($2)."id", ($2)."team_id")::text'
+            INTO old_row, new_row USING OLD, NEW;
+          EXCEPTION WHEN OTHERS THEN NULL;
+          END;
+        END;
+        budget := least(budget, 1048576, 8 * current_setting('max_notify_queue_pages', true)::bigint)
+          - 88 - octet_length(old_row) - octet_length(new_row);
+        IF budget > 0 AND greatest(octet_length(old_row), octet_length(new_row)) < 8000 THEN
+          PERFORM pg_notify('weft_a5425aee3c05e5bf', CASE TG_OP WHEN 'INSERT' THEN new_row ELSE old_row END),
+            pg_notify('weft_a5425aee3c05e5bf', CASE TG_OP WHEN 'DELETE' THEN old_row ELSE new_row END),
+            set_config('weft_source.weft_a5425aee3c05e5bf', budget::text, true);
+        ELSE
+          PERFORM pg_notify('weft_a5425aee3c05e5bf', ''), set_config('weft_source.weft_a5425aee3c05e5bf', '0', true);
+        END IF;
+        RETURN NULL;
+      END IF;
+    EXCEPTION WHEN OTHERS THEN NULL;
     END;
-    budget := budget - 88 - octet_length(old_row) - octet_length(new_row);
-    IF budget > 0 AND greatest(octet_length(old_row), octet_length(new_row)) < 8000 THEN
-      PERFORM pg_notify('weft_a5425aee3c05e5bf', CASE TG_OP WHEN 'INSERT' THEN new_row ELSE old_row END),
-        pg_notify('weft_a5425aee3c05e5bf', CASE TG_OP WHEN 'DELETE' THEN old_row ELSE new_row END),
-        set_config('weft_source.weft_a5425aee3c05e5bf', budget::text, true);
-    ELSE
-      PERFORM pg_notify('weft_a5425aee3c05e5bf', ''), set_config('weft_source.weft_a5425aee3c05e5bf', '0', true);
-    END IF;
+    BEGIN
+      PERFORM pg_try_advisory_xact_lock_shared(2003134068, 1), nextval('weft_source.skipped');
+    EXCEPTION WHEN OTHERS THEN NULL;
+    END;
     RETURN NULL;
   END
   $function$;

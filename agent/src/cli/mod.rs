@@ -54,6 +54,8 @@ mod signals;
 mod sinks;
 mod snapshot_dir;
 mod source;
+#[cfg(feature = "postgres")]
+mod source_review;
 mod startup;
 mod status;
 #[cfg(feature = "strong")]

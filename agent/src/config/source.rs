@@ -107,8 +107,9 @@ fn open(
     let parsed = tables.iter().map(|(section, TableConfig { table, namespace, keys, tags })| {
         Table::new(table, namespace, keys, tags).map_err(|error| section.reject(error.to_string()))
     });
-    let source = Source::new(url.expose(), parsed.collect::<Result<_, _>>()?)
-        .map_err(|error| section.reject(format!("url: {error}")))?;
+    let parsed = parsed.collect::<Result<_, _>>()?;
+    let source = section
+        .required("url", |_| Source::new(url.expose(), parsed).map_err(|it| it.to_string()))?;
     if let Some(first) = earlier.iter().find(|it| it.value.source.name() == source.name()) {
         let problem = format!("the source at {} has the same database: merge them", first.origin);
         return Err(section.reject(problem));

@@ -497,7 +497,7 @@ mod sources {
             ("['{id}']", "'{id}'", ":6: keys: expected an array of strings"),
             ("['{id}']", "[]", ":3: the table has no keys or tags"),
             ("{id}", "{id", ":3: invalid key \"{id\": end the column's name with }"),
-            ("postgres:", "mysql:", ":1: url: not a PostgreSQL URL"),
+            ("postgres:", "mysql:", ":2: url: not a PostgreSQL URL"),
             (FILE, &FILE.repeat(2), ":7: the source at weft.toml:1 has the same database"),
         ] {
             let error = error_for(&FILE.replace(old, new));

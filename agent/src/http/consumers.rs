@@ -73,7 +73,7 @@ async fn may_be_used(mesh: &Mesh, namespace: &str) -> bool {
 }
 
 /// A summary does not name the namespaces of gateways and sinks, and older sinks request no keys.
-fn may_use(summary: &Summary, namespace: &str) -> bool {
+pub(crate) fn may_use(summary: &Summary, namespace: &str) -> bool {
     summary.caches.len() >= SUMMARY_CACHES_MAX
         || summary.caches.iter().any(|cache| cache.namespace == namespace)
         || !summary.links.is_empty()

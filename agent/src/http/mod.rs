@@ -44,6 +44,8 @@ mod tests;
 pub use self::browser_events::Subject;
 pub(crate) use self::browser_events::{EventStream, refusal};
 pub(crate) use self::commits::announce_commit;
+#[cfg(all(feature = "cli", feature = "postgres"))]
+pub(crate) use self::consumers::may_use;
 #[cfg(feature = "cli")]
 pub(crate) use self::disconnect::COMMAND_USER_AGENT;
 pub(crate) use self::error::abridge;

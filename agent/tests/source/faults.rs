@@ -1,6 +1,9 @@
 //! Faults during which a follower can miss changes.
 
-use crate::harness::{Deployment, Entries, USERS, users, wait_for_failure};
+use weft_test_support::wait_until;
+
+use crate::harness::{Deployment, Entries, USERS, table, users, wait_for_failure};
+use crate::support::{TIMEOUT, weft_at};
 
 #[test]
 fn dropped_trigger_is_reported_and_flushes_until_it_is_restored() {
@@ -63,4 +66,29 @@ fn follower_can_start_before_the_server() {
     cache.loses(&["2"], || app.database.server.restart());
     app.settle(&follower);
     app.assert_follows_users(&cache);
+}
+
+#[test]
+fn writer_that_may_not_notify_succeeds_and_causes_a_flush() {
+    let (app, follower, cache) = Deployment::followed(USERS, &[users()]);
+    for function in ["pg_notify", "pg_notification_queue_usage", "set_config"] {
+        let privilege = format!("EXECUTE ON FUNCTION {function}");
+        app.database
+            .admin(&format!("GRANT {privilege} TO follower; REVOKE {privilege} FROM PUBLIC"));
+        cache.loses(&["1"], || app.database.write("UPDATE users SET name = 'a'"));
+        app.config.check().exits(0, &["GRANT", function]);
+        app.database.admin(&format!("GRANT {privilege} TO PUBLIC"));
+        app.settle(&follower);
+    }
+}
+
+#[test]
+fn status_names_a_missing_trigger_and_a_namespace_without_a_cache() {
+    let (app, follower, _cache) =
+        Deployment::followed(USERS, &[users(), table("users", "usres", &["{id}"], &[])]);
+    app.database.admin("ALTER TABLE users DISABLE TRIGGER USER");
+    wait_until("the status has both warnings", 2 * TIMEOUT, || {
+        let (_, status, _) = weft_at(follower.http(), &["status"]);
+        status.contains("weft source sql") && status.contains("cache named usres, so")
+    });
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use sqlx::postgres::PgListener;
 use tokio::time::timeout;
 use weft::{Finding, Mesh};
-use weft_test_support::wait_until;
+use weft_test_support::proxy::Proxy;
+use weft_test_support::{ports, wait_until};
 
 use crate::agents::Agent;
 use crate::harness::{
@@ -101,6 +102,35 @@ fn stopped_follower_is_reported_by_late_joiners_until_the_source_is_forgotten() 
     wait_for_no_report(&app.mesh, UNFOLLOWED);
     wait_for_no_report(&library, UNFOLLOWED);
     wait_until("the agent forgets it", REPORT_TIMEOUT, || finding(&agent, UNFOLLOWED).is_none());
+}
+
+#[test]
+fn follower_of_one_shard_does_not_stand_in_for_another() {
+    let (app, first, _) = Deployment::followed(USERS, &[users()]);
+    let shard = Deployment::new(USERS, &[users()]);
+    let _second = Agent::start(shard.config.agent("second").with("--seed", app.mesh.status().addr));
+    wait_until("the second joins", TIMEOUT, || first.alive() == 3);
+    assert!(first.terminate(TIMEOUT).success());
+    let message = wait_for_report(&app.mesh, UNFOLLOWED).message;
+    assert!(message.contains(&app.database.server.addr().to_string()), "{message}");
+}
+
+#[test]
+fn followers_that_reach_different_servers_by_one_name_are_reported() {
+    let shards = [(); 2].map(|()| Deployment::new(USERS, &[users()]));
+    let proxy = block_on(Proxy::start(shards[0].database.server.addr().port()));
+    let url = format!("postgres://follower@127.0.0.1:{}/postgres", proxy.port());
+    let config = Config::new(&url, &shards[0].tables);
+    let start =
+        |name| Agent::start(config.agent(name).with("--seed", shards[0].mesh.status().addr));
+    let first = start("first");
+    wait_until("the first publishes", TIMEOUT, || is_publisher(&first));
+    proxy.redirect(shards[1].database.server.addr().port());
+    let second = start("second");
+    wait_until("the second publishes", TIMEOUT, || is_publisher(&second));
+    // The periodic check of the address would move the first follower to the second server.
+    proxy.redirect(ports::reserve().port());
+    wait_until("it is reported", REPORT_TIMEOUT, || finding(&second, MAPPINGS_DIFFER).is_some());
 }
 
 /// Installs the triggers of the changed `app.tables`, and starts a follower of them.

@@ -120,3 +120,10 @@ fn renamed_enum_label_flushes() {
     app.flushes(&cache, || app.database.admin("ALTER TYPE plan RENAME VALUE 'free' TO 'basic'"));
     app.invalidates(&cache, &["#team:blue"], || app.database.write("DELETE FROM users"));
 }
+
+#[test]
+fn changed_policy_flushes() {
+    let schema = format!("{USERS} CREATE POLICY visible ON users USING (true)");
+    let (app, _follower, cache) = Deployment::followed(&schema, &[users()]);
+    app.flushes(&cache, || app.database.admin("ALTER POLICY visible ON users USING (id > 1)"));
+}

@@ -105,3 +105,26 @@ fn script_and_check_name_the_wrong_table_column_or_type() {
 fn removal(config: &Config) -> String {
     config.run(&["source", "sql", "--drop"]).succeeds()
 }
+
+#[test]
+fn second_owner_is_told_which_grant_it_needs() {
+    let schema = format!("{USERS} CREATE TABLE own (id int); ALTER TABLE own OWNER TO writer");
+    let app = Deployment::new(&schema, &[users()]);
+    let config = Config::new(&app.database.url("follower"), &[table("own", "own", &["{id}"], &[])]);
+    let script = format!("SET ROLE writer; {}", config.script());
+    let grant = "GRANT CREATE ON SCHEMA weft_source TO writer";
+    app.database.psql(&script).exits(3, &[grant]);
+    app.database.admin(grant);
+    app.database.psql(&script).succeeds();
+    config.check().succeeds();
+}
+
+#[test]
+fn file_with_two_sources_needs_a_choice() {
+    let second = "[[source]]\nurl = 'postgres://127.0.0.1:1/b'\n".to_owned();
+    let tables = [users(), second, table("orders", "orders", &["{id}"], &[])];
+    let config = Config::new("postgres://127.0.0.1:1/a", &tables);
+    config.run(&["source", "sql"]).exits(2, &["--source 2 for 127.0.0.1:1/b"]);
+    let script = config.run(&["source", "sql", "--source", "2"]).succeeds();
+    assert!(script.contains("'orders'") && !script.contains("'users'"), "{script}");
+}

@@ -48,6 +48,12 @@ pub fn announcement(id: u64, stamp: u64, mapping: u64, label: &str) -> (String, 
     (format!("{KEY_PREFIX}{id:x}"), entry.encode(FOLLOWS))
 }
 
+/// Returns whether a member with this metadata follows a source.
+#[must_use]
+pub fn is_follower(facts: &BTreeMap<String, String>) -> bool {
+    facts.iter().any(|(key, value)| key.starts_with(KEY_PREFIX) && value.starts_with(FOLLOWS))
+}
+
 /// Returns whether `name` has the form that a finding gives to `weft forget`.
 #[must_use]
 pub fn is_source_name(name: &str) -> bool {

@@ -230,6 +230,13 @@ impl From<sqlx::Error> for Fault {
             sqlx::Error::Database(error) => error.code().as_deref() == Some(CANNOT_CONNECT_NOW),
             _ => false,
         };
-        Self::new(if is_down { FaultKind::ServerDown } else { FaultKind::Connection }, error)
+        let kind = if is_down { FaultKind::ServerDown } else { FaultKind::Connection };
+        // The full text of a server's error ends in a line number of PostgreSQL's source.
+        Self::new(
+            kind,
+            error
+                .as_database_error()
+                .map_or_else(|| error.to_string(), |it| it.message().to_owned()),
+        )
     }
 }

@@ -33,8 +33,10 @@ pub(super) struct Report {
     activity: Mutex<Activity>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Activity {
+    /// The server of the current session, or nothing between sessions.
+    pub(super) server: String,
     pub(super) is_publisher: bool,
     /// The flushes for changes that may have been missed.
     pub(super) catch_ups: u64,

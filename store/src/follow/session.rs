@@ -47,6 +47,7 @@ pub(super) async fn run(
     let listener = step("subscribe", CONNECT_TIMEOUT, feed.subscribe(&mut control)).await?;
     // The election starts only now, so that its catch-up invalidation follows the subscription.
     let session = Session::new(health, Witness::new(publisher.mesh));
+    control.server().clone_into(&mut publisher.report.activity().server);
     let working = async {
         session.probe(&mut control).await?;
         session.check(&mut control).await?;
@@ -227,6 +228,7 @@ impl<'a> Session<'a> {
     fn finish(self, publisher: Publisher<'_>) {
         let mut election = self.election.into_inner().unwrap_or_else(PoisonError::into_inner);
         publisher.report.activity().is_publisher = false;
+        publisher.report.activity().server.clear();
         // Otherwise a series of sessions, each too short for an election, would never invalidate.
         if !election.is_complete() {
             self.health.require_catch_up();

@@ -51,6 +51,6 @@ impl<'a> Witness<'a> {
 
     fn mark_of(&self, Member { name, boot, addr, .. }: &Member) -> String {
         let state = self.state.load(Relaxed);
-        format!("{:x}", ChannelName::EMPTY.with(format!("{name} {boot} {addr} {state}")).hash)
+        ChannelName::EMPTY.with(format!("{name} {boot} {addr} {state}")).hash.to_string()
     }
 }

@@ -59,7 +59,7 @@ async fn heartbeats(url: &str, count: usize) -> (String, Vec<String>) {
     let heartbeats = subscriber.into_on_message().filter_map(|message| {
         let text: String = message.get_payload().expect("text");
         let fields: Vec<String> = text.split(' ').map(str::to_owned).collect();
-        std::future::ready((fields.len() == 4).then(|| (message.get_channel_name().into(), fields)))
+        std::future::ready((fields.len() == 5).then(|| (message.get_channel_name().into(), fields)))
     });
     let last = timeout(DEADLINE, heartbeats.skip(count - 1).next()).await;
     last.expect("a follower publishes").expect("the server runs")

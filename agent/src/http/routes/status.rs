@@ -25,6 +25,9 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
     let codes = [code::SNAPSHOT_FAILING, code::SINK_NO_CANDIDATE];
     let shown = status.findings.iter().filter(|it| codes.contains(&&*it.code));
     status.warnings.extend(mismatched.chain(shown.map(|it| it.message.clone())));
+    let of_sources = status.findings.iter().filter(|it| it.code.starts_with("source_"));
+    let of_sources = of_sources.map(ToString::to_string).filter(|it| !status.warnings.contains(it));
+    status.warnings.extend(Vec::from_iter(of_sources));
     #[cfg(feature = "strong")]
     if let Some(problem) = admin.mesh.strong_metrics().and_then(|metrics| metrics.voter?.problem) {
         status.warnings.push(format!("this peer's voter: {problem}"));

@@ -36,7 +36,6 @@ const OPTIONS: [&str; 13] = [
 pub(super) struct Address {
     url: Url,
     password_file: Option<PathBuf>,
-    pub(super) database: String,
     /// The host, port and database.
     pub(super) name: String,
 }
@@ -51,8 +50,9 @@ impl Address {
         if !is_valid {
             return Err(format!("not a PostgreSQL URL; {FORM}"));
         }
-        if !url.query_pairs().all(|(name, _)| OPTIONS.contains(&&*name)) {
-            return Err(format!("unknown option; use {}", OPTIONS.join(", ")));
+        if let Some(at) = url.query_pairs().position(|(name, _)| !OPTIONS.contains(&&*name)) {
+            // Its name could be the part of a password after an unescaped `&`.
+            return Err(format!("option number {} is unknown; use {}", at + 1, OPTIONS.join(", ")));
         }
         let option = |wanted| url.query_pairs().find(|(name, _)| name == wanted).map(|it| it.1);
         let password_file = option(PASSWORD_FILE).map(|path| PathBuf::from(&*path));
@@ -60,14 +60,14 @@ impl Address {
             return Err(format!("it has both a password and `{PASSWORD_FILE}`; keep one"));
         }
         let options = parse_options(&url)?;
-        let database = options.get_database().unwrap_or_else(|| options.get_username()).to_owned();
-        if name::check(&database).is_err() || database.contains("password=") {
+        let database = options.get_database().unwrap_or_else(|| options.get_username());
+        if name::check(database).is_err() || database.contains("password=") {
             return Err(format!("invalid database name; {FORM}"));
         }
         let socket = options.get_socket().map(|path| path.display().to_string());
         let host = socket.as_deref().unwrap_or_else(|| options.get_host());
         let name = format!("{host}:{}/{database}", options.get_port());
-        Ok(Self { url, password_file, database, name })
+        Ok(Self { url, password_file, name })
     }
 
     /// Returns the options of a new connection. This reads files, so a new password takes effect.

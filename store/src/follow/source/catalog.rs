@@ -11,7 +11,9 @@ use super::script::{self, QUEUE_USAGE_MAX, SKIP_LOCK, TWO_PHASE_WARNING};
 const REINSTALL: &str = "run the script that `weft source sql` prints for this configuration";
 pub(super) const QUEUE_PROBLEM: &str = "the triggers have stopped notifying, because the server's \
     notification queue is filling up; end the session that has run LISTEN and is frozen or in a \
-    long transaction";
+    long transaction (see `wait_event` and `xact_start` in pg_stat_activity)";
+const SKIPPED: &str = "a writer could not notify, because the queue was filling up or it lacks a \
+    privilege; run `weft source check` if this recurs";
 
 /// For each row of [`script::tables`]: a member that lacks the trigger, one on which it does not
 /// always fire, and a version. The `tgtype` 29 is a row trigger after all three operations.
@@ -28,7 +30,8 @@ const TRIGGERS: &str = "
             SELECT e.xmin FROM pg_enum e, types WHERE enumtypid = id ORDER BY e.oid
         )) ORDER BY attnum)
         FROM pg_attribute a WHERE attrelid = root AND attnum > 0
-    ), CASE WHEN has_children THEN pg_stat_get_tuples_deleted('pg_inherits'::regclass) END) AS version
+    ), ARRAY(SELECT r.xmin FROM pg_policy r WHERE polrelid = root ORDER BY r.oid),
+    CASE WHEN has_children THEN pg_stat_get_tuples_deleted('pg_inherits'::regclass) END) AS version
     FROM mapped
     LEFT JOIN pg_proc p ON proname = trigger_name AND pronamespace = to_regnamespace('weft_source'),
     LATERAL (
@@ -48,6 +51,7 @@ const TRIGGERS: &str = "
 const QUEUE: &str = "
     SELECT pg_notification_queue_usage(), (
         SELECT CASE WHEN has_sequence_privilege('public', oid, 'USAGE')
+            AND has_function_privilege('public', 'pg_try_advisory_xact_lock_shared(int, int)', 'EXECUTE')
             AND has_schema_privilege('public', relnamespace, 'USAGE')
             THEN concat_ws(' ', oid, pg_sequence_last_value(oid)) END
         FROM pg_class WHERE relname = 'skipped' AND relnamespace = to_regnamespace('weft_source'))";
@@ -58,6 +62,12 @@ const SKIPPING: &str = "
     WHERE locktype = 'advisory' AND classid = $1::oid AND objid = $2::oid AND objsubid = 2
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
     ORDER BY pid LIMIT 1";
+
+/// The functions of a trigger that a hardened server may have revoked.
+const REVOKED: &str = "
+    SELECT oid::regprocedure::text FROM pg_proc
+    WHERE proname IN ('pg_notify', 'pg_notification_queue_usage', 'set_config')
+        AND NOT has_function_privilege('public', oid, 'EXECUTE')";
 
 const UNUSED: &str = "
     SELECT proname::text, min(tgrelid)::regclass::text FROM pg_proc p JOIN pg_trigger ON tgfoid = p.oid
@@ -123,11 +133,14 @@ async fn settled_skips(
         sqlx::query_as(QUEUE).fetch_one(&mut *connection).await?;
     let Some(skips) = skips else {
         return Ok(Err(format!(
-            "the sequence weft_source.skipped or its grants are missing; {REINSTALL}"
+            "not every role can use the sequence weft_source.skipped and \
+             pg_try_advisory_xact_lock_shared; grant the latter, or {REINSTALL}"
         )));
     };
-    if usage >= QUEUE_USAGE_MAX || previous.is_some_and(|previous| *previous != skips) {
+    if usage >= QUEUE_USAGE_MAX {
         return Ok(Err(QUEUE_PROBLEM.to_owned()));
+    } else if previous.is_some_and(|previous| *previous != skips) {
+        return Ok(Err(SKIPPED.to_owned()));
     } else if previous.is_some() {
         // Reading `pg_locks` briefly blocks the lock manager, so it is not done routinely.
         return Ok(Ok(skips));
@@ -137,8 +150,7 @@ async fn settled_skips(
     let holder: Option<String> = query.fetch_optional(connection).await?;
     Ok(holder.map_or(Ok(skips), |holder| {
         Err(format!(
-            "an open transaction ({holder}) wrote while the notification queue was filling up, \
-             and will commit without notifying; wait for it, or end it"
+            "an open transaction ({holder}) has written rows without notifying; wait for it, or end it"
         ))
     }))
 }
@@ -151,6 +163,14 @@ pub(super) async fn warnings(
     let query = sqlx::query_scalar("SELECT current_setting('max_prepared_transactions') <> '0'");
     let has_two_phase: bool = query.fetch_one(&mut *connection).await?;
     let mut warnings = Vec::from_iter(has_two_phase.then(|| TWO_PHASE_WARNING.to_owned()));
+
+    let revoked: Vec<String> = sqlx::query_scalar(REVOKED).fetch_all(&mut *connection).await?;
+    warnings.extend(revoked.iter().map(|function| {
+        format!(
+            "a writer that may not call {function} flushes the caches; run GRANT EXECUTE ON \
+             FUNCTION {function} TO PUBLIC"
+        )
+    }));
 
     let names = Vec::from_iter(triggers.iter().map(|trigger| &*trigger.name));
     let unused: Vec<(String, String)> =

@@ -64,8 +64,8 @@ impl Table {
         }
     }
 
-    pub(super) fn label(&self, database: &str) -> String {
-        format!("{database}.{} (namespace {})", self.name, self.namespace)
+    pub(super) fn label(&self, source: &str) -> String {
+        format!("{} of {source} (namespace {})", self.name, self.namespace)
     }
 
     /// Adds everything that affects the invalidations to a hash.

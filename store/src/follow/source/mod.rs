@@ -40,6 +40,9 @@ use super::publish::{Activity, Publisher, Report};
 use super::session::COMMAND_TIMEOUT;
 use super::{ChannelName, random_id, run};
 
+/// The figure in a follower's role that tells its server from others: the time at which it started.
+pub const SERVER_FIGURE: &str = "server_started_us";
+
 /// A database with the tables to follow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
@@ -78,6 +81,12 @@ impl Source {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.address.name
+    }
+
+    /// Returns the namespace of each template.
+    #[must_use]
+    pub fn namespaces(&self) -> Vec<&str> {
+        self.mapping.targets()
     }
 
     /// Reads the URL's `password_file`, if it has one.
@@ -135,8 +144,7 @@ pub fn announce<'a>(
     let mut mappings = BTreeMap::new();
     for source in sources {
         for table in &source.mapping.tables {
-            // The host is left out, because followers may reach one server by different names.
-            let label = table.label(&source.address.database);
+            let label = table.label(source.name());
             let mapping = mappings.entry(label).or_insert(ChannelName::EMPTY);
             *mapping = table.add_to(mapping.clone());
         }
@@ -164,9 +172,12 @@ pub fn fuzz(bytes: &[u8]) {
 }
 
 fn describe(name: &str, report: &Report, summary: &mut Summary) {
-    let Activity { is_publisher, catch_ups, flushes } = *report.activity();
+    let Activity { server, is_publisher, catch_ups, flushes } = report.activity().clone();
     let role = if is_publisher { "active" } else { "standby" };
-    let figures = [("flushes_missed", catch_ups), ("flushes_table", flushes)];
+    let mut figures = vec![("flushes_missed", catch_ups), ("flushes_table", flushes)];
+    // The identity starts with seconds that have six decimals.
+    let started = server.split(' ').next().and_then(|it| it.replace('.', "").parse().ok());
+    figures.extend(started.map(|micros| (SERVER_FIGURE, micros)));
     summary.roles.push(RoleSummary::new(&format!("source {name}"), role, &figures));
     summary.findings.extend(report.fault.borrow().as_ref().map(|fault| {
         let warning = format!("source {name} may miss changes: {}", with_remedy(fault));
@@ -175,12 +186,20 @@ fn describe(name: &str, report: &Report, summary: &mut Summary) {
 }
 
 fn with_remedy(Fault { kind, reason }: &Fault) -> String {
-    match kind {
-        FaultKind::Unverified => reason.clone(),
-        FaultKind::ServerDown => format!("{reason}; start the server, or correct `url`"),
-        FaultKind::Connection => format!(
-            "{reason}; check the credentials, and that `url` leads to the primary, directly or \
+    let remedy = match kind {
+        FaultKind::Unverified => return reason.clone(),
+        FaultKind::ServerDown => "start the server, or correct `url`",
+        FaultKind::Connection if reason.contains("certificate") => {
+            "set `sslrootcert` to the CA that signed the server's certificate, which must name the \
+             host and must not be a CA certificate itself"
+        }
+        FaultKind::Connection if reason.starts_with("cannot connect") => {
+            "check the server and the network, and the host, database and credentials in `url`"
+        }
+        FaultKind::Connection => {
+            "check that the server responds, and that `url` leads to the primary, directly or \
              through a pooler in session mode (transaction mode drops notifications)"
-        ),
-    }
+        }
+    };
+    format!("{reason}; {remedy}")
 }

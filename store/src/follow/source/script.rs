@@ -43,6 +43,9 @@ BEGIN
   END IF;
   IF to_regnamespace('weft_source') IS NULL THEN
     CREATE SCHEMA weft_source;
+  ELSIF NOT has_schema_privilege('weft_source', 'CREATE') THEN
+    RAISE EXCEPTION USING MESSAGE = concat('another role owns the schema weft_source; as that role, ',
+      'run GRANT CREATE ON SCHEMA weft_source TO ', quote_ident(current_user));
   END IF;
   IF to_regclass('weft_source.skipped') IS NULL THEN
     CREATE SEQUENCE weft_source.skipped;
@@ -81,9 +84,11 @@ END
 /// change needs a new format version.
 ///
 /// - `budget` is the space in the queue that this transaction may still use for this table: 1 MiB,
-///   or less in a small queue. The queue's usage does not count uncommitted notifications.
-/// - A transaction that skips takes the lock before it advances the sequence. `catalog` reads them
-///   in the opposite order.
+///   or less in a small queue. The queue's usage does not count uncommitted notifications. A row's
+///   two entries take up to 88 bytes besides their payloads.
+/// - A transaction that cannot notify, for any reason, takes the lock and then advances the
+///   sequence. `catalog` reads them in the opposite order. If the sequence is unusable, `catalog`
+///   reports that instead.
 /// - After a column's type changes, the cached plan of an open session fails. `EXECUTE` has none.
 pub(super) fn function_body(Trigger { name, columns, .. }: &Trigger) -> String {
     let array = |row| {
@@ -101,37 +106,36 @@ pub(super) fn function_body(Trigger { name, columns, .. }: &Trigger) -> String {
   BEGIN
     IF budget <= 0 THEN
       RETURN NULL;
-    ELSIF budget IS NULL THEN
-      budget := least(1048576, 8 * current_setting('max_notify_queue_pages', true)::bigint);
-      IF pg_notification_queue_usage() >= {QUEUE_USAGE_MAX} THEN
-        budget := 0;
-        BEGIN
-          IF pg_try_advisory_xact_lock_shared({class}, {object}) THEN
-            PERFORM nextval('weft_source.skipped'), set_config('weft_source.{name}', '0', true);
-            RETURN NULL;
-          END IF;
-        EXCEPTION WHEN OTHERS THEN NULL;
-        END;
-      END IF;
     END IF;
     BEGIN
-      old_row := {old};
-      new_row := {new};
-    EXCEPTION WHEN OTHERS THEN
-      BEGIN
-        EXECUTE {uncached}
-        INTO old_row, new_row USING OLD, NEW;
-      EXCEPTION WHEN OTHERS THEN NULL;
-      END;
+      IF budget IS NOT NULL OR pg_notification_queue_usage() < {QUEUE_USAGE_MAX} THEN
+        BEGIN
+          old_row := {old};
+          new_row := {new};
+        EXCEPTION WHEN OTHERS THEN
+          BEGIN
+            EXECUTE {uncached}
+            INTO old_row, new_row USING OLD, NEW;
+          EXCEPTION WHEN OTHERS THEN NULL;
+          END;
+        END;
+        budget := least(budget, 1048576, 8 * current_setting('max_notify_queue_pages', true)::bigint)
+          - 88 - octet_length(old_row) - octet_length(new_row);
+        IF budget > 0 AND greatest(octet_length(old_row), octet_length(new_row)) < 8000 THEN
+          PERFORM pg_notify('{name}', CASE TG_OP WHEN 'INSERT' THEN new_row ELSE old_row END),
+            pg_notify('{name}', CASE TG_OP WHEN 'DELETE' THEN old_row ELSE new_row END),
+            set_config('weft_source.{name}', budget::text, true);
+        ELSE
+          PERFORM pg_notify('{name}', ''), set_config('weft_source.{name}', '0', true);
+        END IF;
+        RETURN NULL;
+      END IF;
+    EXCEPTION WHEN OTHERS THEN NULL;
     END;
-    budget := budget - 88 - octet_length(old_row) - octet_length(new_row);
-    IF budget > 0 AND greatest(octet_length(old_row), octet_length(new_row)) < 8000 THEN
-      PERFORM pg_notify('{name}', CASE TG_OP WHEN 'INSERT' THEN new_row ELSE old_row END),
-        pg_notify('{name}', CASE TG_OP WHEN 'DELETE' THEN old_row ELSE new_row END),
-        set_config('weft_source.{name}', budget::text, true);
-    ELSE
-      PERFORM pg_notify('{name}', ''), set_config('weft_source.{name}', '0', true);
-    END IF;
+    BEGIN
+      PERFORM pg_try_advisory_xact_lock_shared({class}, {object}), nextval('weft_source.skipped');
+    EXCEPTION WHEN OTHERS THEN NULL;
+    END;
     RETURN NULL;
   END
   "
