@@ -1,4 +1,4 @@
-//! What `weft source check` says about servers and poolers.
+//! The errors and warnings of `weft source check` for servers and poolers.
 
 use std::time::Duration;
 

@@ -227,13 +227,13 @@ async fn heartbeat_counts_only_from_a_member_that_saw_the_same_tables() {
         builder.seeds(seed.map(|it| it.status().addr.to_string())).start().await.expect("a port")
     };
     let own = start("a", None).await;
-    let (member, stranger) = (start("b", Some(&own)).await, start("b", None).await);
+    let (member, non_member) = (start("b", Some(&own)).await, start("b", None).await);
     own.wait_for(|status| status.members_alive == 2).await;
-    let [own, member, stranger] = [&own, &member, &stranger].map(witness::Witness::new);
+    let [own, member, non_member] = [&own, &member, &non_member].map(witness::Witness::new);
     let heartbeat = election::Heartbeat::decode(RELEASED).expect("a heartbeat");
     assert_eq!(election::Heartbeat::decode(&own.mark(heartbeat)), Some(heartbeat));
     assert!(own.counts(RELEASED));
-    let counted = || [&own, &member, &stranger].map(|it| own.counts(&it.mark(heartbeat)));
+    let counted = || [&own, &member, &non_member].map(|it| own.counts(&it.mark(heartbeat)));
     assert_eq!(counted(), [true, true, false]);
     own.observe(1);
     assert_eq!(counted(), [true, false, false]);
