@@ -42,6 +42,7 @@ pub(crate) struct Plan {
     local_key_file: PathBuf,
     local_key: String,
     registers: Vec<(PathBuf, bool, bool)>,
+    source_dirs: Vec<PathBuf>,
 }
 
 pub(crate) struct Peer {
@@ -263,6 +264,9 @@ impl Plan {
             .seeds(&self.seeds)
             .horizon_policy(policy)
             .log_bytes(LOG_BYTES);
+        for directory in &self.source_dirs {
+            builder = builder.remember_sources(directory);
+        }
         for key in &self.keys {
             let key = key.parse::<Key>();
             builder = builder.key(key.map_err(|error| PyValueError::new_err(error.to_string()))?);

@@ -137,6 +137,21 @@ def test_second_follower_takes_over_and_worker_warns_after_the_last(project, dat
     eventually(is_warned, False)
 
 
+@pytest.mark.parametrize("emptied", ["runtime directory", "/var/tmp"])
+def test_worker_warns_after_all_processes_are_killed(project, emptied):
+    """A reboot empties the first directory, and a restart under systemd's PrivateTmp the second."""
+    follower = project.follow()
+    eventually(lambda: len(project.saved_sources()), 2)
+    follower.process.send_signal(signal.SIGSTOP)
+    follower.signal_agent(signal.SIGKILL)
+    follower.process.kill()
+    follower.process.wait(TIMEOUT_S)
+    in_runtime, in_var_tmp = project.saved_sources()
+    shutil.rmtree(in_var_tmp if emptied == "/var/tmp" else in_runtime.parents[1])
+    process = project.worker(APP)
+    eventually(lambda: "public.users" in str(process("weft.status().warnings")))
+
+
 def test_followers_in_another_project_warn_and_do_not_displace_the_right_one(project, database):
     process = project.worker(APP)
     other = project.enter_context(Project(project.directory.with_name("other")))

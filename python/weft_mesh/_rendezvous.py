@@ -48,6 +48,8 @@ class Plan:
     local_key: str = field(repr=False)
     # The path of each register, whether it is this user's, and whether other users can read it.
     registers: tuple[tuple[str, bool, bool], ...]
+    # The directories with a copy of the list of followed database tables.
+    source_dirs: tuple[str, ...]
     # The monotonic time by which the processes of any earlier directory have left.
     settled_at: float
 
@@ -94,12 +96,45 @@ def plan(settings: Settings, project: Path) -> Plan:
         local_key=local_key,
         # The directory of a test process is separate on purpose, and has no predecessor.
         registers=() if settings.is_test else _registers(directory.parent),
+        source_dirs=() if settings.is_test else source_dirs(settings, project),
         settled_at=0 if settings.is_test else _native.monotonic() + _SETTLE_S - age,
     )
 
 
 def directory_of(settings: Settings, project: Path) -> Path:
     """Returns the directory of the processes that must be in one mesh, whatever their seeds."""
+    parts = _identity(settings, project)
+    # Containers can share a directory without sharing their loopback interface.
+    with contextlib.suppress(OSError):
+        parts.append(str(Path("/proc/self/ns/net").readlink()))
+    identity = _native.digest(os.fsencode("\0".join(parts)))
+    return (settings.runtime_dir or default_base()) / f"weft-{os.geteuid()}" / identity
+
+
+def source_dirs(settings: Settings, project: Path) -> tuple[str, ...]:
+    """Returns the places for the list of sources, except any that another user controls.
+
+    A reboot empties the runtime directory, and systemd's PrivateTmp empties /var/tmp whenever a
+    service restarts, so both get a copy.
+    """
+    base, found = settings.runtime_dir or default_base(), []
+    # The network namespace is left out, because its number can change with a restart.
+    identity = _native.digest(os.fsencode("\0".join([*_identity(settings, project), str(base)])))
+    for parent in (base, Path("/var/tmp")):
+        with contextlib.suppress(OSError, ValueError):
+            _make_private(directory := parent / f"weft-{os.geteuid()}")
+            found.append(str(directory / "sources" / identity))
+    return tuple(found)
+
+
+def default_base() -> Path:
+    """Returns the default of WEFT_RUNTIME_DIR."""
+    # Not TMPDIR or XDG_RUNTIME_DIR, which differ between a service, cron and a shell. Unlike /tmp,
+    # /dev/shm is also shared between systemd units with PrivateTmp.
+    return Path("/dev/shm" if os.access("/dev/shm", os.W_OK) else "/tmp")
+
+
+def _identity(settings: Settings, project: Path) -> list[str]:
     if settings.is_networked:
         # The path of the key file stays the same while its keys are rotated.
         keys = [str(settings.key_file)] if settings.key_file else list(settings.key[:1])
@@ -110,18 +145,7 @@ def directory_of(settings: Settings, project: Path) -> Path:
         parts = ["test"]
     else:
         parts = ["cluster", settings.cluster] if settings.cluster else ["project", str(project)]
-    # Containers can share a directory without sharing their loopback interface.
-    with contextlib.suppress(OSError):
-        parts.append(str(Path("/proc/self/ns/net").readlink()))
-    identity = _native.digest(os.fsencode("\0".join(parts)))
-    return (settings.runtime_dir or default_base()) / f"weft-{os.geteuid()}" / identity
-
-
-def default_base() -> Path:
-    """Returns the default of WEFT_RUNTIME_DIR."""
-    # Not TMPDIR or XDG_RUNTIME_DIR, which differ between a service, cron and a shell. Unlike /tmp,
-    # /dev/shm is also shared between systemd units with PrivateTmp.
-    return Path("/dev/shm" if os.access("/dev/shm", os.W_OK) else "/tmp")
+    return parts
 
 
 def _registers(user_directory: Path) -> tuple[tuple[str, bool, bool], ...]:

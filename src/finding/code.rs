@@ -96,6 +96,7 @@ codes! {
     SOURCE_FAILING = "source_failing",
     SOURCE_MAPPINGS_DIFFER = "source_mappings_differ",
     SOURCE_UNFOLLOWED = "source_unfollowed",
+    SOURCE_UNSAVED = "source_unsaved",
     SOURCE_UNUSED = "source_unused",
     STRONG = "strong",
     STRONG_FULL = "strong_full",

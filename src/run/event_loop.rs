@@ -12,12 +12,14 @@ use weft_proto::wire::note::Priority;
 use super::gathering::{Gathering, Iteration};
 use super::interfaces::Interfaces;
 use super::io::Io;
+use super::saved_sources::Saver;
 use super::transport::Transport;
 use super::{Settings, now};
 use crate::directory::Directory;
 use crate::log;
 use crate::net::{self, Waker};
 use crate::seeds::{Resolver, Seeds};
+use crate::station::sources::SAVED_KEY;
 use crate::station::{ShutdownGuard, Station};
 
 /// Minimum interval between checks that the cache housekeeping threads are running. The loop does
@@ -38,6 +40,7 @@ pub(crate) struct EventLoop {
     seeds: watch::Receiver<Seeds>,
     interfaces: Interfaces,
     gathering: Gathering,
+    saver: Option<Saver>,
     /// When to next check the cache housekeeping threads.
     next_thread_check: Instant,
 }
@@ -67,6 +70,7 @@ impl EventLoop {
             seeds: resolver.watch(),
             resolver,
             interfaces,
+            saver: None,
             next_thread_check: Instant::ZERO,
         };
         event_loop.poll_interfaces(now());
@@ -114,6 +118,9 @@ impl EventLoop {
         // The callers that wait for the loop to stop may rebind the port or exit at once, so close
         // the sockets first.
         drop(self.io.transport);
+        if let Some(saver) = self.saver {
+            saver.finish();
+        }
         self.station.release();
         (self.io.directory, self.resolver)
     }
@@ -211,6 +218,21 @@ impl EventLoop {
         // Every change of the members causes a view.
         self.resolver.set_alone(self.station.peer.node.live_members() == 0);
         self.station.publish_view(time, &self.io);
+        self.save_sources();
+    }
+
+    /// Passes the roster of sources to its thread, and tells the followers whether it is saved.
+    fn save_sources(&mut self) {
+        let (entries, files) = (self.station.sources.entries(), &self.settings.source_files);
+        if self.saver.is_none() && !entries.is_empty() && !files.is_empty() {
+            // If the thread cannot start, the next view tries again.
+            self.saver = Saver::start(files.clone()).ok();
+        }
+        if let Some(saver) = &self.saver {
+            saver.submit(entries);
+            // Fails only if every entry is in use. Followers then do not count on this peer.
+            let _ = self.io.directory.set(SAVED_KEY, &saver.is_saved().to_string());
+        }
     }
 
     /// Sleeps until a datagram arrives, another thread wakes the loop or a timer expires.

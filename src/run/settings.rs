@@ -8,6 +8,7 @@ use weft_proto::event::NodeConfig;
 use weft_proto::node::Node;
 use weft_proto::time::Now;
 
+use super::SourceFile;
 use crate::broker::DynBroker;
 use crate::replicated::ReplicaTable;
 use crate::seeds::SeedSpec;
@@ -45,6 +46,7 @@ pub(crate) struct Settings {
     pub(crate) socket_buffer: usize,
     pub(crate) portable: bool,
     pub(crate) metadata: Vec<(String, String)>,
+    pub(crate) source_files: Vec<SourceFile>,
 }
 
 impl Settings {

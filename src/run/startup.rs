@@ -18,7 +18,7 @@ use super::interfaces::Interfaces;
 use super::io::Io;
 use super::sockets::Sockets;
 use super::transport::Transport;
-use super::{Settings, StartError, now, random_bytes};
+use super::{Settings, StartError, now, random_bytes, saved_sources};
 use crate::directory::{Directory, DirectoryConfig};
 use crate::finding::code;
 use crate::log;
@@ -26,6 +26,7 @@ use crate::net::{self, MulticastError, MulticastPort, PortOptions, UdpPort, Wake
 use crate::replicated::ReplicaTable;
 use crate::seeds::Resolver;
 use crate::station::Running;
+use crate::station::sources::SourceRoster;
 use crate::view::{Finding, Severity};
 
 /// Binds the sockets and starts the event loop on a dedicated thread. Also returns the runtime of
@@ -193,6 +194,7 @@ impl EventLoop {
         replicas: Arc<ReplicaTable>,
     ) -> Result<(Self, Running), StartError> {
         let waker = Arc::new(Waker::open(settings.portable).map_err(StartError::Thread)?);
+        let sources = saved_sources::load(&settings.source_files);
         let mut findings = Vec::new();
         let (transport, addr, socket_buffer) = match settings.broker.clone() {
             Some(broker) => {
@@ -250,6 +252,7 @@ impl EventLoop {
         let (mut station, running) =
             settings.assemble(node, replicas, Arc::clone(&waker).into(), start);
         station.startup_findings = findings;
+        station.sources = SourceRoster::restore(start.at, sources);
         let io = (Io { transport, directory }, waker);
         Ok((Self::new(settings, station, io, resolver, interfaces), running))
     }

@@ -112,7 +112,7 @@ pub(crate) struct Station {
     /// The latest processes whose names were taken over although they may be running, and when.
     displaced: Vec<(Identity, Instant)>,
     diagnostics: Diagnostics,
-    sources: SourceRoster,
+    pub(crate) sources: SourceRoster,
     started_at: Instant,
     /// Since when this peer has been able to look for others.
     searching_since: Instant,
@@ -367,7 +367,7 @@ impl Station {
                 let forgotten = forgotten.max(self.sources.retire(peer.as_str()).into());
                 if forgotten > 0 {
                     log::warn!(%peer, forgotten, "peer forgotten by an operator");
-                    self.view_stale = true;
+                    self.expedite_view();
                 }
                 // The caller may have stopped waiting.
                 let _ = reply.send(forgotten);

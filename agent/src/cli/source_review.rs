@@ -52,7 +52,19 @@ async fn review(mesh: &Mesh, unused: &mut BTreeSet<String>) -> Vec<Finding> {
         let remedy = "check `namespace`, and that this agent is in the application's mesh";
         Finding::new(code::SOURCE_UNUSED, Severity::Info, message, remedy)
     });
-    difference.into_iter().chain(unused).collect()
+    difference.into_iter().chain(unused).chain(unsaved(mesh)).collect()
+}
+
+/// Reports a mesh that would not miss its followers after a restart without them.
+fn unsaved(mesh: &Mesh) -> Option<Finding> {
+    let is_saved = mesh.members().iter().any(|it| {
+        it.state.is_live() && !sources::is_follower(&it.facts) && sources::is_saved_by(&it.facts)
+    });
+    let message = "a restart of all peers would hide a missing follower, because no other peer saves \
+                   the list of sources";
+    let remedy = "call `MeshBuilder::remember_sources` in the application, or set `replicated-dir` \
+                  on an agent that has no [[source]]";
+    (!is_saved).then(|| Finding::new(code::SOURCE_UNSAVED, Severity::Info, message, remedy))
 }
 
 /// Reports a follower whose `url` is the same, but leads elsewhere. Peers take it for a standby.

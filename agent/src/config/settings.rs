@@ -207,8 +207,8 @@ settings! {
     /// Directory for snapshots of replicated values [default: none]
     ///
     /// Snapshots let values survive a restart of all replicas. They are written once a minute and
-    /// at shutdown, and restored at startup. Sinks and gateways keep their state there too. Use one
-    /// directory per agent.
+    /// at shutdown, and restored at startup. The state of sinks and gateways, and the list of the
+    /// mesh's sources, are there too. Use one directory per agent.
     ///
     /// A crash of all replicas loses the changes since the last snapshot. The agent locks the
     /// directory, which must not be writable by other users.
@@ -486,6 +486,9 @@ impl AgentConfig {
         }
         if let Some(interval) = self.probe_interval.value {
             builder = builder.probe_interval(interval);
+        }
+        if let Some(directory) = &self.replicated_dir.value {
+            builder = builder.remember_sources(directory);
         }
         if self.separate_regions.value {
             builder = builder.separate_regions();

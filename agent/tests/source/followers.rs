@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use sqlx::postgres::PgListener;
+use tempfile::tempdir;
 use tokio::time::timeout;
 use weft::{Finding, Mesh};
 use weft_test_support::proxy::Proxy;
@@ -95,13 +96,37 @@ fn stopped_follower_is_reported_by_late_joiners_until_the_source_is_forgotten() 
     wait_for_report(&library, UNFOLLOWED);
     wait_until("the agent reports it", REPORT_TIMEOUT, || finding(&agent, UNFOLLOWED).is_some());
 
-    let source =
-        remedy.split([' ', '`', '\'']).find(|word| word.starts_with("source-")).expect(&remedy);
-    let (code, _, stderr) = weft_at(agent.http(), &["forget", source]);
-    assert_eq!(code, 0, "{stderr}");
+    forget(&agent, &remedy);
     wait_for_no_report(&app.mesh, UNFOLLOWED);
     wait_for_no_report(&library, UNFOLLOWED);
     wait_until("the agent forgets it", REPORT_TIMEOUT, || finding(&agent, UNFOLLOWED).is_none());
+}
+
+#[test]
+fn missing_follower_and_its_retirement_outlast_a_restart_of_all_peers() {
+    // The follower needs no server to announce its tables.
+    let config =
+        Config::new(&format!("postgres://127.0.0.1:{}", ports::reserve().port()), &[users()]);
+    let (follower, directory) = (Agent::start(config.agent("follower")), tempdir().unwrap());
+    let is_unsaved = || weft_at(follower.http(), &["status"]).1.contains("no other peer saves");
+    wait_until("the follower reports the risk", REPORT_TIMEOUT, is_unsaved);
+    let spec = || loopback_agent("keeper").with("--replicated-dir", directory.path().display());
+    let keeper = Agent::start(spec().with("--seed", follower.mesh()));
+    wait_until("the risk ends", REPORT_TIMEOUT, || !is_unsaved());
+    keeper.kill();
+    follower.kill();
+
+    let keeper = Agent::start(spec());
+    let library = join("library", Some(keeper.mesh()));
+    let remedy = wait_for_report(&library, UNFOLLOWED).remedy;
+    block_on(library.leave());
+    forget(&keeper, &remedy);
+    assert!(keeper.terminate(TIMEOUT).success());
+
+    let keeper = Agent::start(spec());
+    wait_until("it repeats the retirement", REPORT_TIMEOUT, || {
+        keeper.get("/v1/members").unwrap().contains("\"retired ")
+    });
 }
 
 #[test]
@@ -159,6 +184,13 @@ fn wait_for_standby(database: &Database) {
             timeout(TIMEOUT, listener.recv()).await.expect("a heartbeat").expect("a connection");
         }
     });
+}
+
+/// Runs the command in the remedy of a finding.
+fn forget(agent: &Agent, remedy: &str) {
+    let source = remedy.split([' ', '`']).find(|word| word.starts_with("source-")).expect(remedy);
+    let (code, _, stderr) = weft_at(agent.http(), &["forget", source]);
+    assert_eq!(code, 0, "{stderr}");
 }
 
 fn report(mesh: &Mesh, code: &str) -> Option<Finding> {

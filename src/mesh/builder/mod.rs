@@ -29,7 +29,7 @@ use crate::inspect::Service;
 use crate::net::AdvertiseError;
 use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
-use crate::run::{self, Multicast, Settings, StartError, random_bytes};
+use crate::run::{self, Multicast, Settings, SourceFile, StartError, random_bytes};
 use crate::runtime::Runtime;
 use crate::seeds::InvalidSeed;
 use crate::setting::variables::InvalidSetting;
@@ -102,6 +102,7 @@ pub struct MeshBuilder {
     portable: bool,
     metadata: Vec<(String, String)>,
     resume: Vec<PathBuf>,
+    source_dirs: Vec<PathBuf>,
     fetch_log: bool,
     time: Option<TimeSource>,
     #[cfg(feature = "strong")]
@@ -164,6 +165,7 @@ impl MeshBuilder {
             portable: false,
             metadata: Vec::new(),
             resume: Vec::new(),
+            source_dirs: Vec::new(),
             fetch_log: false,
             time: None,
             #[cfg(feature = "strong")]
@@ -548,6 +550,22 @@ impl MeshBuilder {
         self
     }
 
+    /// Saves the list of database tables that agents follow in `directory`, and restores it at
+    /// startup.
+    ///
+    /// Every peer reports a `[[source]]` that has lost its follower as `source_unfollowed`. For
+    /// that finding to outlast a restart of all peers, one of them needs such a directory. See
+    /// `docs/guide/postgres.md`.
+    ///
+    /// The directory is created once the mesh has a source, and processes of one user can share it.
+    /// Each call adds a copy. A failure to read or write one is logged, and a stalled disk delays
+    /// [`Mesh::leave`] by up to a second.
+    #[must_use]
+    pub fn remember_sources(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.source_dirs.push(directory.into());
+        self
+    }
+
     /// Fetches every record in the other peers' repair logs when joining. Disabled by default.
     ///
     /// A joining peer normally skips the past records of streams that have more than 4,096. Enable
@@ -719,6 +737,7 @@ impl MeshBuilder {
         assert!(!self.standalone, "a standalone mesh cannot be simulated; use `Mesh::builder`");
         assert!(self.broker.is_none(), "a broker cannot be simulated; use seeds");
         assert!(self.resume.is_empty(), "`resume` cannot be simulated; remove it");
+        assert!(self.source_dirs.is_empty(), "`remember_sources` cannot be simulated; remove it");
         let plan = || {
             self.check_environment()?;
             self.health_rules.validate()?;
@@ -777,6 +796,7 @@ impl MeshBuilder {
             ("portable_io", self.portable),
             ("fact", !self.metadata.is_empty()),
             ("resume", !self.resume.is_empty()),
+            ("remember_sources", !self.source_dirs.is_empty()),
             ("fetch_log", self.fetch_log),
         ];
         settings.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
@@ -839,6 +859,8 @@ impl MeshBuilder {
         ];
         metadata.extend(self.metadata);
         let name = PeerName::new(&profile.name)?;
+        let source_files =
+            self.source_dirs.iter().map(|it| SourceFile::new(it, &cluster)).collect();
         // The address and generation are placeholders, which are replaced at startup.
         let node = NodeConfig {
             keys,
@@ -871,6 +893,7 @@ impl MeshBuilder {
             socket_buffer: check_range("socket_buffer", self.socket_buffer, 4_096, 1 << 30)?,
             portable: self.portable,
             metadata,
+            source_files,
         })
     }
 }

@@ -3,12 +3,14 @@
 //! A follower has one metadata entry for each of its pairs of table and namespace. Every peer
 //! remembers the entry of the follower that started last, so a new mapping replaces the old one, and
 //! reports it while no live member follows that mapping. Once that follower has gone, the oldest
-//! peers repeat the entry in their own metadata, so that it reaches new peers.
+//! peers repeat the entry in their own metadata, so that it reaches new peers. So does a peer that
+//! has restored the entry from a file, unless another member has it too.
 //!
 //! The key is `weft.source.1.ID`, where 1 is the format's version. The value is
 //! `STATE STAMP MAPPING LABEL`, with hexadecimal numbers. The highest stamp wins, and then a
 //! retirement.
 
+pub(crate) mod entries;
 #[cfg(test)]
 mod tests;
 
@@ -18,13 +20,12 @@ use std::time::Duration;
 
 use weft_proto::time::Instant;
 
+pub use self::entries::TABLES_MAX;
+use self::entries::{EXPECTED, Entry, FOLLOWS, RETIRED};
+pub(crate) use self::entries::{Entries, merge};
 use crate::finding::{Finding, Severity, code};
 use crate::log;
 
-/// The tables of one agent, which take half of its metadata entries.
-pub const TABLES_MAX: usize = 128;
-/// The entries that a peer remembers. At the limit, it forgets the retired ones.
-const ENTRIES_MAX: usize = 4 * TABLES_MAX;
 /// The oldest peers, which repeat entries. If all did, each would store a copy for every member.
 pub(super) const REPEATERS: usize = 8;
 /// The findings of each code, and the tables that one finding names.
@@ -35,9 +36,8 @@ const GRACE: Duration = Duration::from_secs(10);
 const KEY_PREFIX: &str = "weft.source.1.";
 /// Ends the key of a repeated entry, so that it does not replace that of a follower.
 const REPEAT_SUFFIX: &str = ".seen";
-const FOLLOWS: &str = "follows";
-const EXPECTED: &str = "expected";
-const RETIRED: &str = "retired";
+/// The metadata entry that is `true` while a peer keeps its roster in a file.
+pub(crate) const SAVED_KEY: &str = "weft.sources-saved";
 
 type Facts = BTreeMap<String, String>;
 
@@ -54,6 +54,12 @@ pub fn is_follower(facts: &BTreeMap<String, String>) -> bool {
     facts.iter().any(|(key, value)| key.starts_with(KEY_PREFIX) && value.starts_with(FOLLOWS))
 }
 
+/// Returns whether a member with this metadata will remember the sources after a restart.
+#[must_use]
+pub fn is_saved_by(facts: &BTreeMap<String, String>) -> bool {
+    facts.get(SAVED_KEY).is_some_and(|it| it == "true")
+}
+
 /// Returns whether `name` has the form that a finding gives to `weft forget`.
 #[must_use]
 pub fn is_source_name(name: &str) -> bool {
@@ -61,44 +67,16 @@ pub fn is_source_name(name: &str) -> bool {
         .is_some_and(|it| it.len() == 16 && u64::from_str_radix(it, 16).is_ok())
 }
 
-/// The order of the fields decides which of two entries wins.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Entry {
-    stamp: u64,
-    is_retired: bool,
-    /// A hash of the templates.
-    mapping: u64,
-    label: String,
-}
-
-impl Entry {
-    fn encode(&self, state: &str) -> String {
-        format!("{state} {:x} {:x} {}", self.stamp, self.mapping, self.label)
-    }
-
-    /// Returns the state and the entry.
-    fn decode(text: &str) -> Option<(&str, Self)> {
-        let mut fields = text.splitn(4, ' ');
-        let state = fields.next()?;
-        let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
-        let (stamp, mapping, label) = (number()?, number()?, fields.next()?.to_owned());
-        Some((state, Self { stamp, is_retired: state == RETIRED, mapping, label }))
-    }
-
-    /// The tables of one follower share a name, so that one command retires them.
-    fn name(&self) -> String {
-        format!("source-{:016x}", self.stamp)
-    }
-}
-
 /// The tables that the agents of this mesh follow or have followed.
 #[derive(Default)]
-pub(super) struct SourceRoster {
-    entries: BTreeMap<String, Entry>,
+pub(crate) struct SourceRoster {
+    entries: Entries,
+    /// The restored entries that are in no member's metadata so far, and when they were restored.
+    restored_at: BTreeMap<String, Instant>,
     /// When to report each entry that has no follower.
     report_at: BTreeMap<String, Instant>,
     /// The entries that this peer repeats in its metadata.
-    repeated: BTreeMap<String, Entry>,
+    repeated: Entries,
     /// Whether an operator has retired an entry here, which only this peer can tell the others.
     has_retired: bool,
     deadline: Option<Instant>,
@@ -106,6 +84,16 @@ pub(super) struct SourceRoster {
 }
 
 impl SourceRoster {
+    /// Starts with the entries that an earlier process has saved.
+    pub(crate) fn restore(now: Instant, entries: Entries) -> Self {
+        let restored_at = entries.keys().map(|key| (key.clone(), now)).collect();
+        Self { entries, restored_at, ..Self::default() }
+    }
+
+    pub(crate) const fn entries(&self) -> &Entries {
+        &self.entries
+    }
+
     /// Reads the names and metadata of the live members. Returns the entries for this peer to set.
     pub(super) fn update<'a>(
         &mut self,
@@ -125,12 +113,19 @@ impl SourceRoster {
                     followed.insert(&**key, entry.mapping);
                     running.insert(entry.stamp);
                 }
-                self.merge(key.strip_suffix(REPEAT_SUFFIX).unwrap_or(key), entry);
+                let key = key.strip_suffix(REPEAT_SUFFIX).unwrap_or(key);
+                if merge(&mut self.entries, key, entry) {
+                    self.restored_at.remove(key);
+                }
             }
             if !followed.is_empty() {
                 followers.insert(followed, name);
             }
         }
+        self.repeated.retain(|key, _| self.entries.contains_key(key));
+        // A peer that has just started knows no other member. The oldest ones wait less, so that
+        // the rest of a restarted fleet hears from them first.
+        let restored_wait = if is_repeater { GRACE / 3 } else { GRACE };
         let (mut changed, mut differences) = (Facts::new(), BTreeMap::<_, Vec<_>>::new());
         let previous = std::mem::take(&mut self.report_at);
         for (key, entry) in &mut self.entries {
@@ -147,7 +142,9 @@ impl SourceRoster {
             } else if !entry.is_retired && !mappings.contains(&entry.mapping) {
                 self.report_at.insert(key.clone(), *previous.get(key).unwrap_or(&(now + GRACE)));
             }
-            if (is_repeater || self.has_retired)
+            let must_repeat =
+                self.restored_at.get(key).map_or(is_repeater, |&at| at + restored_wait <= now);
+            if (must_repeat || self.has_retired)
                 && !running.contains(&entry.stamp)
                 && self.repeated.insert(key.clone(), entry.clone()).as_ref() != Some(entry)
             {
@@ -178,22 +175,6 @@ impl SourceRoster {
     /// Returns when the next finding is due.
     pub(super) const fn deadline(&self) -> Option<Instant> {
         self.deadline
-    }
-
-    fn merge(&mut self, key: &str, entry: Entry) {
-        if let Some(known) = self.entries.get_mut(key) {
-            if entry > *known {
-                *known = entry;
-            }
-            return;
-        }
-        if self.entries.len() == ENTRIES_MAX && !entry.is_retired {
-            self.entries.retain(|_, entry| !entry.is_retired);
-            self.repeated.retain(|key, _| self.entries.contains_key(key));
-        }
-        if self.entries.len() < ENTRIES_MAX {
-            self.entries.insert(key.to_owned(), entry);
-        }
     }
 
     fn report(&mut self, now: Instant, differences: &BTreeMap<BTreeSet<&str>, Vec<String>>) {

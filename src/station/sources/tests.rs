@@ -3,6 +3,7 @@
 use weft_proto::rng::Rng;
 use weft_test_support::seeds::sweep;
 
+use super::entries::ENTRIES_MAX;
 use super::*;
 
 const PEERS: usize = 4;
@@ -13,6 +14,10 @@ enum Bug {
     DoesNotRepeat,
     /// A peer keeps a retirement to itself.
     RetiresLocally,
+    /// A peer's file keeps the first entry that it saved.
+    SavesOnce,
+    /// Only the oldest peers repeat a restored entry.
+    RestoresSilently,
 }
 
 #[derive(Default)]
@@ -29,21 +34,31 @@ fn codes(roster: &SourceRoster) -> Vec<&str> {
     roster.findings().iter().map(|finding| &*finding.code).collect()
 }
 
-/// Restarts peers with random mappings or none, and retires findings. Returns the first wrong report.
+/// Restarts single peers with random mappings or none, restarts all peers, and retires findings.
+/// Returns the first wrong report.
 fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     let (mut rng, mut now, mut peers) = (Rng::new(seed), Instant::ZERO, <[Peer; PEERS]>::default());
     // The mapping that the operator expects to be followed.
     let mut wanted = None;
+    // The first peer's file is current, the second one's is often outdated, and the others have none.
+    let mut files = <[Entries; PEERS]>::default();
     for step in 1..=30 {
         let at = rng.below(PEERS);
         let remedy = peers[at].roster.findings().first().map(|finding| finding.remedy.clone());
         let name = remedy.iter().flat_map(|it| it.split([' ', '`'])).find(|it| is_source_name(it));
+        let restart = |at: usize, boot| {
+            let mut roster = SourceRoster::restore(now, files[at].clone());
+            roster.restored_at.retain(|_, _| bug != Some(Bug::RestoresSilently));
+            Peer { roster, boot, ..Peer::default() }
+        };
         if let Some(name) = name.filter(|_| rng.below(3) == 0) {
             assert!(peers[at].roster.retire(name));
             wanted = peers.iter().find_map(|peer| peer.mapping);
+        } else if rng.below(6) == 0 {
+            peers = std::array::from_fn(|it| restart(it, step * 10 + ((at + it) % PEERS) as u64));
         } else {
             let mapping = [Some(1), Some(2), None, None, None][rng.below(5)];
-            peers[at] = Peer { boot: step, mapping, ..Peer::default() };
+            peers[at] = Peer { mapping, ..restart(at, step * 10) };
             peers[at].facts[at]
                 .extend(mapping.map(|it| announcement(7, step * 1_000, it, "users")));
             wanted = mapping.or(wanted);
@@ -61,9 +76,14 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
                 changed.retain(|_, value| match bug {
                     Some(Bug::DoesNotRepeat) => !value.starts_with(EXPECTED),
                     Some(Bug::RetiresLocally) => !value.starts_with(RETIRED),
-                    None => true,
+                    _ => true,
                 });
                 facts[to].extend(changed);
+            }
+        }
+        for at in 0..=usize::from(rng.below(4) == 0) {
+            if bug != Some(Bug::SavesOnce) || files[at].is_empty() {
+                files[at] = peers[at].roster.entries().clone();
             }
         }
         let followed = BTreeSet::from_iter(peers.iter().filter_map(|peer| peer.mapping));
@@ -87,7 +107,7 @@ fn every_peer_reports_exactly_the_missing_follower() {
 
 #[test]
 fn checker_finds_injected_bugs() {
-    for bug in [Bug::DoesNotRepeat, Bug::RetiresLocally] {
+    for bug in [Bug::DoesNotRepeat, Bug::RetiresLocally, Bug::SavesOnce, Bug::RestoresSilently] {
         assert!((0..30).any(|seed| simulate(seed, Some(bug)).is_err()), "{bug:?}");
     }
 }
@@ -104,6 +124,19 @@ fn entry_of_format_1_is_reported_after_the_grace() {
     assert_eq!((codes(&roster), roster.deadline()), (vec![], Some(start + GRACE)));
     roster.update(start + GRACE, true, [].into_iter());
     assert_eq!((codes(&roster), roster.deadline()), (vec!["source_unfollowed"], None));
+}
+
+#[test]
+fn restarted_peer_does_not_repeat_an_entry_that_another_member_has() {
+    let (key, follows) = announcement(1, 10, 11, "users");
+    let saved = Entries::from([(key.clone(), Entry::decode(&follows).unwrap().1)]);
+    for value in [follows.replace(FOLLOWS, EXPECTED), follows] {
+        let mut roster = SourceRoster::restore(Instant::ZERO, saved.clone());
+        assert_eq!(roster.update(Instant::ZERO, true, [].into_iter()), Facts::new());
+        let facts = Facts::from([(key.clone(), value)]);
+        let repeated = roster.update(Instant::ZERO + GRACE, false, [("a", &facts)].into_iter());
+        assert_eq!(repeated, Facts::new());
+    }
 }
 
 #[test]

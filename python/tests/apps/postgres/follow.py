@@ -5,11 +5,14 @@ import itertools
 import json
 import os
 import re
+import shutil
 import sys
+from pathlib import Path
 
 from apps.postgres.database import url_of
 from apps.servers import fetch
 from support import TIMEOUT_S, WEFT, eventually, run, running, worker
+from weft_mesh import _rendezvous, _settings
 
 FOLLOW = [sys.executable, "-m", "weft_mesh", "follow", "weft.toml"]
 
@@ -56,6 +59,17 @@ class Project(contextlib.ExitStack):
         self._numbers = itertools.count()
         directory.mkdir(exist_ok=True)
         (directory / "pyproject.toml").touch()
+        self.callback(self._remove_saved_sources)
+
+    def saved_sources(self, cluster=None):
+        """Returns the directories that have the list of sources: the runtime one, then /var/tmp."""
+        settings = _settings.Settings(cluster, runtime_dir=Path(self.env["WEFT_RUNTIME_DIR"]))
+        directories = map(Path, _rendezvous.source_dirs(settings, self.directory))
+        return [it for it in directories if any(it.glob("sources-v1-" + "?" * 16))]
+
+    def _remove_saved_sources(self):
+        for directory in self.saved_sources() + self.saved_sources("shop"):
+            shutil.rmtree(directory)
 
     def configure(self, port, tables, settings=""):
         lines = [settings, "[[source]]", f'url = "{url_of(port)}"']
