@@ -24,3 +24,4 @@ mod passwords;
 mod queue;
 mod rows;
 mod script;
+mod tls;
