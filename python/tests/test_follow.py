@@ -16,6 +16,7 @@ from apps.postgres.database import new_primary
 from apps.postgres.follow import FOLLOW, Project
 from apps.servers import HOST
 from support import TIMEOUT_S, eventually, reserve_ports, run
+from weft_mesh import _rendezvous, _settings
 
 APP = """
 import itertools
@@ -150,6 +151,17 @@ def test_worker_warns_after_all_processes_are_killed(project, emptied):
     shutil.rmtree(in_var_tmp if emptied == "/var/tmp" else in_runtime.parents[1])
     process = project.worker(APP)
     eventually(lambda: "public.users" in str(process("weft.status().warnings")))
+
+
+def test_unusable_lasting_directory_is_logged_once_the_mesh_has_a_source(
+    tmp_path, monkeypatch, caplog
+):
+    monkeypatch.setattr(_rendezvous, "_LASTING_BASE", tmp_path / "missing")
+    (in_runtime,) = _rendezvous.source_dirs(_settings.read({}), tmp_path)
+    assert not caplog.text
+    Path(in_runtime).mkdir(parents=True)
+    _rendezvous.source_dirs(_settings.read({}), tmp_path)
+    assert f"cannot keep the list of sources in {tmp_path / 'missing'}" in caplog.text
 
 
 def test_followers_in_another_project_warn_and_do_not_displace_the_right_one(project, database):

@@ -9,7 +9,7 @@ import signal
 import time
 from pathlib import Path
 
-from . import _delivery, _native, _peer
+from . import _delivery, _native, _peer, _rendezvous
 from ._agent import Agent, ConfigError
 from ._native import MeshError, Peer, monotonic
 from ._peer import logger
@@ -46,6 +46,8 @@ class Supervisor:
         _peer.add_project(self._project)
         if not isinstance(_peer.start(), Peer):
             raise MeshError("cannot start the agent without a mesh")
+        # On the first run, joining could not yet know that an unusable directory matters.
+        _rendezvous.source_dirs(_peer.current_settings(), self._project, has_source=True)
         while not self._is_stopping:
             # A later failure is logged and retried, since the directory may be back soon.
             if isinstance(peer := _peer.start(), Peer):

@@ -2,6 +2,7 @@
 
 import contextlib
 import ipaddress
+import logging
 import os
 import re
 import stat
@@ -20,6 +21,7 @@ FIRST_PORT = 7947
 KEY = "key"
 ROSTER = "roster-v1"
 REGISTER = "meshes-v1"
+_LASTING_BASE = Path("/var/tmp")
 # Each one takes a descriptor.
 _REGISTERS_MAX = 16
 # Each process checks its directory once a second, and leaves if that has been replaced.
@@ -111,20 +113,29 @@ def directory_of(settings: Settings, project: Path) -> Path:
     return (settings.runtime_dir or default_base()) / f"weft-{os.geteuid()}" / identity
 
 
-def source_dirs(settings: Settings, project: Path) -> tuple[str, ...]:
-    """Returns the places for the list of sources, except any that another user controls.
+def source_dirs(settings: Settings, project: Path, *, has_source: bool = False) -> tuple[str, ...]:
+    """Returns the places for the list of sources. If there is a source, an unusable one is logged.
 
     A reboot empties the runtime directory, and systemd's PrivateTmp empties /var/tmp whenever a
     service restarts, so both get a copy.
     """
-    base, found = settings.runtime_dir or default_base(), []
+    base = settings.runtime_dir or default_base()
     # The network namespace is left out, because its number can change with a restart.
     identity = _native.digest(os.fsencode("\0".join([*_identity(settings, project), str(base)])))
-    for parent in (base, Path("/var/tmp")):
-        with contextlib.suppress(OSError, ValueError):
-            _make_private(directory := parent / f"weft-{os.geteuid()}")
-            found.append(str(directory / "sources" / identity))
-    return tuple(found)
+    user = f"weft-{os.geteuid()}"
+    in_runtime, lasting = (it / user / "sources" / identity for it in (base, _LASTING_BASE))
+    try:
+        _make_private(_LASTING_BASE / user)
+    except (OSError, ValueError) as error:
+        if has_source or os.access(in_runtime, os.F_OK):
+            logging.getLogger("weft_mesh").warning(
+                "cannot keep the list of sources in %s: %s; correct that, or a reboot hides a "
+                "missing follower unless WEFT_RUNTIME_DIR is on a disk",
+                _LASTING_BASE,
+                error,
+            )
+        return (str(in_runtime),)
+    return (str(in_runtime), str(lasting))
 
 
 def default_base() -> Path:

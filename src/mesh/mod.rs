@@ -619,8 +619,8 @@ impl Mesh {
     /// Returns the number of streams that were ended. This is zero if the peer is live or unknown,
     /// left gracefully or was already forgotten.
     ///
-    /// `peer` can also be the name in a `source_unfollowed` finding. That ends the finding on every
-    /// peer, and counts as one.
+    /// `peer` can also be the name in a `source_unfollowed` finding. That ends the finding, and
+    /// counts as one. The other peers learn it by gossip, so keep this one running for a minute.
     ///
     /// # Errors
     ///

@@ -19,7 +19,7 @@ use crate::directory::Directory;
 use crate::log;
 use crate::net::{self, Waker};
 use crate::seeds::{Resolver, Seeds};
-use crate::station::sources::SAVED_KEY;
+use crate::station::sources::SAVE_STATE_KEY;
 use crate::station::{ShutdownGuard, Station};
 
 /// Minimum interval between checks that the cache housekeeping threads are running. The loop does
@@ -221,7 +221,7 @@ impl EventLoop {
         self.save_sources();
     }
 
-    /// Passes the roster of sources to its thread, and tells the followers whether it is saved.
+    /// Passes the roster of sources to its thread, and tells the other peers whether it is saved.
     fn save_sources(&mut self) {
         let (entries, files) = (self.station.sources.entries(), &self.settings.source_files);
         if self.saver.is_none() && !entries.is_empty() && !files.is_empty() {
@@ -229,9 +229,8 @@ impl EventLoop {
             self.saver = Saver::start(files.clone()).ok();
         }
         if let Some(saver) = &self.saver {
-            saver.submit(entries);
             // Fails only if every entry is in use. Followers then do not count on this peer.
-            let _ = self.io.directory.set(SAVED_KEY, &saver.is_saved().to_string());
+            let _ = self.io.directory.set(SAVE_STATE_KEY, saver.submit(entries));
         }
     }
 

@@ -1,12 +1,19 @@
-//! `weft forget`: removes a permanently failed peer from the horizon.
+//! `weft forget`: removes a permanently failed peer from the horizon, or retires a source.
 
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use clap::Args;
+use weft::status::sources;
 
 use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure, NEGATIVE, code};
-use crate::http::types::{ForgetRequest, ForgetResponse, NotForgottenReason};
+use super::output;
+use crate::http::types::{ForgetRequest, ForgetResponse, Members, NotForgottenReason};
+
+/// Nine rounds of metadata gossip, of which a small mesh needs two.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Stop waiting for a peer that is permanently gone.
 ///
@@ -21,7 +28,8 @@ use crate::http::types::{ForgetRequest, ForgetResponse, NotForgottenReason};
 /// Records that the peer never delivered are accepted as lost. One that is known to be missing
 /// causes a flush within about 30 seconds.
 ///
-/// With the name from a `source_unfollowed` finding, it ends that finding on every peer.
+/// With the name from a `source_unfollowed` finding, it ends that finding on every peer. It waits
+/// until another peer has confirmed that, and exits 1 if none does within 90 seconds.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -43,14 +51,20 @@ pub(super) fn run(args: &ForgetArgs) -> Result<ExitCode, Failure> {
     let client = Client::new(&args.client, args.timeout.timeout)?;
     let response = client.post("/v1/forget", &ForgetRequest { peer: args.peer.clone() })?;
     let body: ForgetResponse = response.read()?;
-    let peer = &args.peer;
+    let (peer, is_source) = (&args.peer, sources::is_source_name(&args.peer));
+    if is_source && body.reason.is_none() {
+        confirm_retirement(&client, peer)?;
+    }
     response.print(args.client.output, |body: &ForgetResponse| match body.reason {
-        None if weft::status::sources::is_source_name(peer) => "source forgotten\n".to_owned(),
+        None if is_source => "source forgotten\n".to_owned(),
         None if body.forgotten == 1 => "1 stream forgotten\n".to_owned(),
         None => format!("{} streams forgotten\n", body.forgotten),
         Some(NotForgottenReason::Live) => format!("nothing forgotten: {peer} is alive\n"),
         Some(NotForgottenReason::Over) => {
             format!("nothing to forget: {peer} has left or was already forgotten\n")
+        }
+        Some(NotForgottenReason::Unknown) if is_source => {
+            format!("nothing forgotten: this agent does not report {peer}; see `weft status`\n")
         }
         Some(NotForgottenReason::Unknown) => {
             format!("nothing forgotten: {peer} is not a known peer\n")
@@ -58,4 +72,29 @@ pub(super) fn run(args: &ForgetArgs) -> Result<ExitCode, Failure> {
     })?;
     let is_forgotten = matches!(body.reason, None | Some(NotForgottenReason::Over));
     Ok(if is_forgotten { ExitCode::SUCCESS } else { code(NEGATIVE) })
+}
+
+/// Waits until the retirement of a source would survive the end of the agent.
+fn confirm_retirement(client: &Client, name: &str) -> Result<(), Failure> {
+    output::diagnostic("waiting for confirmation, which usually takes up to 20 seconds");
+    let deadline = Instant::now() + CONFIRM_TIMEOUT;
+    loop {
+        let Members { members, .. } = client.get("/v1/members")?.read()?;
+        let live = members.iter().filter(|it| matches!(&*it.state, "alive" | "suspect"));
+        let (confirmed, rest): (Vec<_>, Vec<_>) =
+            live.partition(|it| sources::has_retired(&it.facts, name));
+        let problem = if rest.iter().any(|it| it.is_self) {
+            "has not saved that; see its log"
+        } else if confirmed.len() == 1 && !rest.is_empty() {
+            "no other peer has confirmed that; keep it running, check `weft doctor`"
+        } else {
+            return Ok(());
+        };
+        if Instant::now() >= deadline {
+            let message =
+                format!("the agent has forgotten {name}, but {problem}, and repeat this command");
+            return Err(Failure::new(NEGATIVE, message));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }

@@ -63,7 +63,7 @@ fn unsaved(mesh: &Mesh) -> Option<Finding> {
     let message = "a restart of all peers would hide a missing follower, because no other peer saves \
                    the list of sources";
     let remedy = "call `MeshBuilder::remember_sources` in the application, or set `replicated-dir` \
-                  on an agent that has no [[source]]";
+                  on an agent that has no [[source]], and check the peers' logs for failed saves";
     (!is_saved).then(|| Finding::new(code::SOURCE_UNSAVED, Severity::Info, message, remedy))
 }
 

@@ -97,9 +97,10 @@ fn stopped_follower_is_reported_by_late_joiners_until_the_source_is_forgotten() 
     wait_until("the agent reports it", REPORT_TIMEOUT, || finding(&agent, UNFOLLOWED).is_some());
 
     forget(&agent, &remedy);
+    assert_eq!(finding(&agent, UNFOLLOWED), None);
+    agent.kill();
     wait_for_no_report(&app.mesh, UNFOLLOWED);
     wait_for_no_report(&library, UNFOLLOWED);
-    wait_until("the agent forgets it", REPORT_TIMEOUT, || finding(&agent, UNFOLLOWED).is_none());
 }
 
 #[test]
@@ -121,7 +122,7 @@ fn missing_follower_and_its_retirement_outlast_a_restart_of_all_peers() {
     let remedy = wait_for_report(&library, UNFOLLOWED).remedy;
     block_on(library.leave());
     forget(&keeper, &remedy);
-    assert!(keeper.terminate(TIMEOUT).success());
+    keeper.kill();
 
     let keeper = Agent::start(spec());
     wait_until("it repeats the retirement", REPORT_TIMEOUT, || {

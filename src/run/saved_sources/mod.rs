@@ -5,18 +5,14 @@ mod file;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
-use arc_swap::ArcSwap;
-
 pub(crate) use self::file::SourceFile;
 pub(super) use self::file::load;
-use crate::station::sources::Entries;
+use crate::station::sources::{Entries, SAVE_FAILED, SAVED, SAVING};
 
 /// How often the files are checked without a change. This retries a failed save, and repairs a file
 /// that was removed, or overwritten by another process's concurrent save.
@@ -26,49 +22,48 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The event loop's handle to the thread.
 pub(super) struct Saver {
-    shared: Arc<Shared>,
+    /// The thread does no I/O while it holds the lock.
+    latest: Arc<Mutex<Latest>>,
     wake: SyncSender<()>,
     /// Disconnects when the thread ends.
     finished: Receiver<()>,
 }
 
-#[derive(Default)]
-struct Shared {
-    entries: ArcSwap<Entries>,
-    /// Relaxed, because no other data depends on it.
-    is_saved: AtomicBool,
+struct Latest {
+    entries: Entries,
+    state: &'static str,
 }
 
 impl Saver {
     pub(super) fn start(mut files: Vec<SourceFile>) -> io::Result<Self> {
         let ((wake, woken), (running, finished)) = (mpsc::sync_channel(1), mpsc::sync_channel(0));
-        let saver = Self { shared: Arc::default(), wake, finished };
-        let shared = Arc::clone(&saver.shared);
+        let latest = Arc::new(Mutex::new(Latest { entries: Entries::new(), state: SAVING }));
+        let saver = Self { latest: Arc::clone(&latest), wake, finished };
         thread::Builder::new().name("weft-sources".to_owned()).spawn(move || {
             while woken.recv_timeout(CHECK_INTERVAL) != Err(RecvTimeoutError::Disconnected) {
-                let (entries, mut is_saved) = (shared.entries.load_full(), false);
+                let (entries, mut is_saved) = (lock(&latest).entries.clone(), true);
                 for file in &mut files {
-                    is_saved |= file.save(&entries);
+                    is_saved &= file.save(&entries);
                 }
-                shared.is_saved.store(is_saved, Relaxed);
+                let mut latest = lock(&latest);
+                if latest.entries == entries {
+                    latest.state = if is_saved { SAVED } else { SAVE_FAILED };
+                }
             }
             drop(running);
         })?;
         Ok(saver)
     }
 
-    /// Has the entries saved if they have changed, without waiting.
-    pub(super) fn submit(&self, entries: &Entries) {
-        if **self.shared.entries.load() != *entries {
-            self.shared.entries.store(Arc::new(entries.clone()));
+    /// Starts a save if the entries have changed. Returns the state of their save.
+    pub(super) fn submit(&self, entries: &Entries) -> &'static str {
+        let mut latest = lock(&self.latest);
+        if latest.entries != *entries {
+            *latest = Latest { entries: entries.clone(), state: SAVING };
             // A full channel already wakes the thread.
             let _ = self.wake.try_send(());
         }
-    }
-
-    /// Returns whether the last save succeeded for at least one file.
-    pub(super) fn is_saved(&self) -> bool {
-        self.shared.is_saved.load(Relaxed)
+        latest.state
     }
 
     /// Waits for the last submitted entries to be saved.
@@ -76,4 +71,8 @@ impl Saver {
         drop(self.wake);
         let _ = self.finished.recv_timeout(FINISH_TIMEOUT);
     }
+}
+
+fn lock(latest: &Mutex<Latest>) -> MutexGuard<'_, Latest> {
+    latest.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -93,11 +93,12 @@ fn thread_saves_the_last_entries_to_every_usable_file_before_it_ends() {
     let saver =
         Saver::start(vec![file_in(&first), file_in("/dev/null"), file_in(&second)]).unwrap();
     for stamp in 1..=100 {
-        saver.submit(&entries(&[(1, stamp, false)]));
+        assert_eq!(saver.submit(&entries(&[(1, stamp, false)])), SAVING);
     }
     // Unlike `finish`, this does not depend on the disk's speed.
     drop(saver.wake);
     saver.finished.recv().unwrap_err();
+    assert_eq!(lock(&saver.latest).state, SAVE_FAILED);
     for directory in [first, second] {
         assert_eq!(load(&[file_in(&directory)]), entries(&[(1, 100, false)]));
     }

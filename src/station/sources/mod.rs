@@ -36,8 +36,11 @@ const GRACE: Duration = Duration::from_secs(10);
 const KEY_PREFIX: &str = "weft.source.1.";
 /// Ends the key of a repeated entry, so that it does not replace that of a follower.
 const REPEAT_SUFFIX: &str = ".seen";
-/// The metadata entry that is `true` while a peer keeps its roster in a file.
-pub(crate) const SAVED_KEY: &str = "weft.sources-saved";
+/// The metadata entry with the state of a peer's files, if it saves its roster.
+pub(crate) const SAVE_STATE_KEY: &str = "weft.sources-file";
+pub(crate) const SAVING: &str = "saving";
+pub(crate) const SAVED: &str = "saved";
+pub(crate) const SAVE_FAILED: &str = "failed";
 
 type Facts = BTreeMap<String, String>;
 
@@ -57,14 +60,29 @@ pub fn is_follower(facts: &BTreeMap<String, String>) -> bool {
 /// Returns whether a member with this metadata will remember the sources after a restart.
 #[must_use]
 pub fn is_saved_by(facts: &BTreeMap<String, String>) -> bool {
-    facts.get(SAVED_KEY).is_some_and(|it| it == "true")
+    facts.get(SAVE_STATE_KEY).is_some_and(|it| it != SAVE_FAILED)
+}
+
+/// Returns whether a member with this metadata repeats the retirement of the source `name`, and has
+/// nothing left to save.
+#[must_use]
+pub fn has_retired(facts: &BTreeMap<String, String>, name: &str) -> bool {
+    let Some(stamp) = stamp_of(name) else { return false };
+    let values = facts.iter().filter(|(key, _)| key.starts_with(KEY_PREFIX));
+    let mut entries = values.filter_map(|(_, value)| Some(Entry::decode(value)?.1));
+    // If an earlier follower still runs, its mapping replaces the retired one under the next stamp.
+    entries.any(|it| it.stamp == stamp.saturating_add((!it.is_retired).into()))
+        && facts.get(SAVE_STATE_KEY).is_none_or(|it| it == SAVED)
 }
 
 /// Returns whether `name` has the form that a finding gives to `weft forget`.
 #[must_use]
 pub fn is_source_name(name: &str) -> bool {
-    name.strip_prefix("source-")
-        .is_some_and(|it| it.len() == 16 && u64::from_str_radix(it, 16).is_ok())
+    stamp_of(name).is_some()
+}
+
+fn stamp_of(name: &str) -> Option<u64> {
+    u64::from_str_radix(name.strip_prefix("source-").filter(|it| it.len() == 16)?, 16).ok()
 }
 
 /// The tables that the agents of this mesh follow or have followed.

@@ -51,7 +51,12 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
             roster.restored_at.retain(|_, _| bug != Some(Bug::RestoresSilently));
             Peer { roster, boot, ..Peer::default() }
         };
-        if let Some(name) = name.filter(|_| rng.below(3) == 0) {
+        let retired = name.filter(|_| rng.below(3) == 0);
+        let is_confirmed = |peers: &[Peer], name| {
+            (0..PEERS).any(|other| other != at && has_retired(&peers[at].facts[other], name))
+        };
+        if let Some(name) = retired {
+            assert!(bug.is_some() || !is_confirmed(&peers, name), "confirmed too early");
             assert!(peers[at].roster.retire(name));
             wanted = peers.iter().find_map(|peer| peer.mapping);
         } else if rng.below(6) == 0 {
@@ -93,6 +98,9 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         );
         if let Some(actual) = peers.iter().map(|it| codes(&it.roster)).find(|it| *it != expected) {
             return Err(format!("step {step}: {actual:?} instead of {expected:?}"));
+        }
+        if retired.is_some_and(|name| !is_confirmed(&peers, name)) {
+            return Err(format!("step {step}: no other peer confirms the retirement"));
         }
     }
     Ok(())
