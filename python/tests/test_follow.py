@@ -16,7 +16,6 @@ from apps.postgres.database import new_primary
 from apps.postgres.follow import FOLLOW, Project
 from apps.servers import HOST
 from support import TIMEOUT_S, eventually, reserve_ports, run
-from weft_mesh import _rendezvous, _settings
 
 APP = """
 import itertools
@@ -153,15 +152,19 @@ def test_worker_warns_after_all_processes_are_killed(project, emptied):
     eventually(lambda: "public.users" in str(process("weft.status().warnings")))
 
 
-def test_unusable_lasting_directory_is_logged_once_the_mesh_has_a_source(
-    tmp_path, monkeypatch, caplog
-):
-    monkeypatch.setattr(_rendezvous, "_LASTING_BASE", tmp_path / "missing")
-    (in_runtime,) = _rendezvous.source_dirs(_settings.read({}), tmp_path)
-    assert not caplog.text
-    Path(in_runtime).mkdir(parents=True)
-    _rendezvous.source_dirs(_settings.read({}), tmp_path)
-    assert f"cannot keep the list of sources in {tmp_path / 'missing'}" in caplog.text
+def test_unusable_var_tmp_is_logged_once_even_if_the_handler_uses_a_cache(project):
+    setup = "import weft_mesh._rendezvous as it; it._LASTING_BASE = it.Path('/dev/null')\n"
+    handler = """
+import logging
+logged, handler = [], logging.Handler()
+handler.emit = lambda record: (logged.append(record.getMessage()), user(0))
+logging.getLogger("weft_mesh").addHandler(handler)
+"""
+    count = "sum('cannot keep the list of sources' in it for it in logged)"
+    assert project.worker(setup + APP + handler)(count) == 0, "the mesh has no source yet"
+    project.follow()
+    eventually(lambda: len(project.saved_sources()), 2)
+    assert project.worker(setup + APP + handler)(count) == 1
 
 
 def test_followers_in_another_project_warn_and_do_not_displace_the_right_one(project, database):

@@ -9,7 +9,7 @@ import signal
 import time
 from pathlib import Path
 
-from . import _delivery, _native, _peer, _rendezvous
+from . import _delivery, _native, _peer
 from ._agent import Agent, ConfigError
 from ._native import MeshError, Peer, monotonic
 from ._peer import logger
@@ -44,10 +44,12 @@ class Supervisor:
             if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, self._stop)
         _peer.add_project(self._project)
-        if not isinstance(_peer.start(), Peer):
+        if not isinstance(peer := _peer.start(), Peer):
             raise MeshError("cannot start the agent without a mesh")
-        # On the first run, joining could not yet know that an unusable directory matters.
-        _rendezvous.source_dirs(_peer.current_settings(), self._project, has_source=True)
+        plan = peer.state.detector.plan
+        # With saved sources, `start` has logged this already.
+        if plan.source_warning and not plan.has_saved_sources:
+            logger.warning("%s", plan.source_warning)
         while not self._is_stopping:
             # A later failure is logged and retried, since the directory may be back soon.
             if isinstance(peer := _peer.start(), Peer):

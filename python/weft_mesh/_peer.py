@@ -238,6 +238,8 @@ def start() -> Peer | str:
     _app.failure = (0, 0.0, "")
     _register_exit_hooks()
     _announce(peer, is_new=True)
+    if plan.source_warning and plan.has_saved_sources:
+        logger.warning("%s", plan.source_warning)
     if not settings.is_networked:
         logger.info(
             "the caches of %s are coherent on this host only; set WEFT_SEED and WEFT_KEY_FILE if "

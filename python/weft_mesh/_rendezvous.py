@@ -2,7 +2,6 @@
 
 import contextlib
 import ipaddress
-import logging
 import os
 import re
 import stat
@@ -52,6 +51,9 @@ class Plan:
     registers: tuple[tuple[str, bool, bool], ...]
     # The directories with a copy of the list of followed database tables.
     source_dirs: tuple[str, ...]
+    # Why one of them is unusable, which matters only in a mesh that has a source.
+    source_warning: str | None
+    has_saved_sources: bool
     # The monotonic time by which the processes of any earlier directory have left.
     settled_at: float
 
@@ -83,6 +85,7 @@ def plan(settings: Settings, project: Path) -> Plan:
     # Host names are not unique among containers and cloned machines.
     token = _native.digest(local_key.encode())[:6]
     host = re.sub(r"[^\w.-]", "", os.uname().nodename, flags=re.ASCII)[:40]
+    sources, source_warning = ((), None) if settings.is_test else source_dirs(settings, project)
     return Plan(
         cluster=settings.cluster or DEFAULT_CLUSTER,
         name_prefix=f"{host}-py-{token}-",
@@ -98,7 +101,9 @@ def plan(settings: Settings, project: Path) -> Plan:
         local_key=local_key,
         # The directory of a test process is separate on purpose, and has no predecessor.
         registers=() if settings.is_test else _registers(directory.parent),
-        source_dirs=() if settings.is_test else source_dirs(settings, project),
+        source_dirs=sources,
+        source_warning=source_warning,
+        has_saved_sources=any(os.access(it, os.F_OK) for it in sources),
         settled_at=0 if settings.is_test else _native.monotonic() + _SETTLE_S - age,
     )
 
@@ -113,8 +118,8 @@ def directory_of(settings: Settings, project: Path) -> Path:
     return (settings.runtime_dir or default_base()) / f"weft-{os.geteuid()}" / identity
 
 
-def source_dirs(settings: Settings, project: Path, *, has_source: bool = False) -> tuple[str, ...]:
-    """Returns the places for the list of sources. If there is a source, an unusable one is logged.
+def source_dirs(settings: Settings, project: Path) -> tuple[tuple[str, ...], str | None]:
+    """Returns the directories for the list of sources, and a warning if one is unusable.
 
     A reboot empties the runtime directory, and systemd's PrivateTmp empties /var/tmp whenever a
     service restarts, so both get a copy.
@@ -127,15 +132,11 @@ def source_dirs(settings: Settings, project: Path, *, has_source: bool = False) 
     try:
         _make_private(_LASTING_BASE / user)
     except (OSError, ValueError) as error:
-        if has_source or os.access(in_runtime, os.F_OK):
-            logging.getLogger("weft_mesh").warning(
-                "cannot keep the list of sources in %s: %s; correct that, or a reboot hides a "
-                "missing follower unless WEFT_RUNTIME_DIR is on a disk",
-                _LASTING_BASE,
-                error,
-            )
-        return (str(in_runtime),)
-    return (str(in_runtime), str(lasting))
+        return (str(in_runtime),), (
+            f"cannot keep the list of sources in {_LASTING_BASE}: {error}; correct that, or a "
+            "reboot hides a missing follower unless WEFT_RUNTIME_DIR is on a disk"
+        )
+    return (str(in_runtime), str(lasting)), None
 
 
 def default_base() -> Path:

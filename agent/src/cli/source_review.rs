@@ -55,7 +55,7 @@ async fn review(mesh: &Mesh, unused: &mut BTreeSet<String>) -> Vec<Finding> {
     difference.into_iter().chain(unused).chain(unsaved(mesh)).collect()
 }
 
-/// Reports a mesh that would not miss its followers after a restart without them.
+/// Reports that no peer other than a follower saves the list of sources.
 fn unsaved(mesh: &Mesh) -> Option<Finding> {
     let is_saved = mesh.members().iter().any(|it| {
         it.state.is_live() && !sources::is_follower(&it.facts) && sources::is_saved_by(&it.facts)

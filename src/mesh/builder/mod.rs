@@ -550,8 +550,8 @@ impl MeshBuilder {
         self
     }
 
-    /// Saves the list of database tables that agents follow in `directory`, and restores it at
-    /// startup.
+    /// Sets a directory in which this peer remembers, across restarts, which database tables the
+    /// mesh's agents follow. There is none by default.
     ///
     /// Every peer reports a `[[source]]` that has lost its follower as `source_unfollowed`. For
     /// that finding to outlast a restart of all peers, one of them needs such a directory. See

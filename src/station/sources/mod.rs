@@ -141,8 +141,8 @@ impl SourceRoster {
             }
         }
         self.repeated.retain(|key, _| self.entries.contains_key(key));
-        // A peer that has just started knows no other member. The oldest ones wait less, so that
-        // the rest of a restarted fleet hears from them first.
+        // Before repeating a restored entry, a peer waits to learn whether another member has it.
+        // The oldest peers wait less, so that the rest of a restarted fleet hears from them first.
         let restored_wait = if is_repeater { GRACE / 3 } else { GRACE };
         let (mut changed, mut differences) = (Facts::new(), BTreeMap::<_, Vec<_>>::new());
         let previous = std::mem::take(&mut self.report_at);

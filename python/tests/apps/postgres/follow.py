@@ -64,7 +64,7 @@ class Project(contextlib.ExitStack):
     def saved_sources(self, cluster=None):
         """Returns the directories that have the list of sources: the runtime one, then /var/tmp."""
         settings = _settings.Settings(cluster, runtime_dir=Path(self.env["WEFT_RUNTIME_DIR"]))
-        directories = map(Path, _rendezvous.source_dirs(settings, self.directory))
+        directories = map(Path, _rendezvous.source_dirs(settings, self.directory)[0])
         return [it for it in directories if any(it.glob("sources-v1-" + "?" * 16))]
 
     def _remove_saved_sources(self):
