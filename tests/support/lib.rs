@@ -4,6 +4,7 @@
 
 pub mod admin_socket;
 pub mod certificates;
+pub mod faketime;
 pub mod ports;
 pub mod postgres;
 pub mod proxy;

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::Value;
+use weft_test_support::faketime;
 
 #[cfg(target_os = "linux")]
 use crate::netns::{Host, in_namespace};
@@ -368,6 +369,9 @@ impl Agent {
     fn kill_and_reap(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if self.spec.env.iter().any(|(name, value)| (&**name, &**value) == faketime::PRELOAD) {
+            faketime::clean_up(self.child.id());
+        }
     }
 }
 

@@ -318,12 +318,7 @@ fn outage_longer_than_the_log_is_recovered_before_applied_is_reported() {
 
 /// Starts an agent whose wall clock is off by `hours`.
 fn start_with_clock_skew(spec: AgentSpec, hours: i8) -> Agent {
-    let variables = [
-        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
-        ("FAKETIME", &format!("{hours:+}h")),
-        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-    ];
-    let agent = Agent::start(spec.env(variables.map(|(name, to)| (name.into(), to.into()))));
+    let agent = Agent::start(spec.env(weft_test_support::faketime::skew(&format!("{hours:+}h"))));
     let start_time =
         agent.status().expect("fetch the status")["boot"].as_f64().expect("microseconds") / 1e6;
     let now = std::time::UNIX_EPOCH.elapsed().expect("after the epoch").as_secs_f64();

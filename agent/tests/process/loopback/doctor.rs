@@ -6,7 +6,7 @@ use std::sync::Barrier;
 use std::sync::mpsc::{self, RecvTimeoutError};
 
 use serde_json::{Value, json};
-use weft_test_support::wait_until;
+use weft_test_support::{faketime, wait_until};
 
 use super::{peer, start};
 use crate::agents::{Agent, AgentSpec, POLL_INTERVAL};
@@ -22,8 +22,6 @@ fn joining(name: &str, seed: &Agent) -> AgentSpec {
 fn with_env(spec: AgentSpec, variables: &[(&str, &str)]) -> AgentSpec {
     spec.env(variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())))
 }
-
-const FAKETIME: (&str, &str) = ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
 
 /// Runs a command, and returns its exit code and everything that it printed.
 fn run(agent: &Agent, args: &[&str]) -> (Option<i32>, String) {
@@ -166,8 +164,7 @@ fn doctor_names_a_stopped_peer_until_it_is_forgotten() {
 #[ignore = "needs faketime"]
 fn doctor_names_the_skewed_clock_of_an_idle_peer() {
     let mut agents = loopback_mesh(&["a", "b"]);
-    let skew = [FAKETIME, ("FAKETIME", "-20"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
-    agents.push(Agent::start(with_env(joining("slow", &agents[0]), &skew)));
+    agents.push(Agent::start(joining("slow", &agents[0]).env(faketime::skew("-20"))));
     wait_for_agreement(&agents);
     for agent in [&agents[0], &agents[2]] {
         let diagnosis = Diagnosis::of(agent);
@@ -198,7 +195,7 @@ fn doctor_names_a_failing_snapshot() {
     let clock = dir.path().join("offset");
     std::fs::write(&clock, "+0").unwrap();
     let variables = [
-        FAKETIME,
+        faketime::PRELOAD,
         ("FAKETIME_TIMESTAMP_FILE", clock.to_str().unwrap()),
         ("FAKETIME_NO_CACHE", "1"),
     ];

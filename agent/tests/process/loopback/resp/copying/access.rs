@@ -69,12 +69,13 @@ fn self_signed_certificate_is_accepted_if_trusted_and_current() {
         ["own", "expired", "missing"].map(|it| directory.join(it).display().to_string());
     for (name, age) in [("own", "-1d"), ("expired", "-90d")] {
         let args = format!(
-            "-f {age} openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
              -subj /CN=redis -keyout {name}.key -out {name}"
         );
-        let mut command = std::process::Command::new("faketime");
-        let output = command.args(args.split(' ')).current_dir(&directory).output();
-        assert!(output.expect("run faketime").status.success());
+        let mut command = std::process::Command::new("openssl");
+        command.args(args.split(' ')).envs(weft_test_support::faketime::skew(age));
+        let output = command.current_dir(&directory).output().expect("run openssl");
+        assert!(output.status.success(), "{output:?}");
     }
     let signed = weft_test_support::certificates::Certificates::generate();
     let port = weft_test_support::ports::reserve().port();

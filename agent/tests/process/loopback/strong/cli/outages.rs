@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use weft_test_support::{ports, wait_until};
+use weft_test_support::{faketime, ports, wait_until};
 
 use super::super::{group_status, voter, wait_until_healthy};
 use super::{run, start_script};
@@ -61,12 +61,7 @@ fn voter_that_restarts_with_a_fast_clock_keeps_its_values() {
     let agent = Agent::start(voter("a", "a", dir.path()));
     wait_until_healthy(&agent);
     run(&agent, "set --strong -n config --ttl 1h mode active").succeeds();
-    let skew = [
-        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
-        ("FAKETIME", "+1d"),
-        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-    ];
-    let agent = Agent::start(agent.kill().env(skew.map(|(name, it)| (name.into(), it.into()))));
+    let agent = Agent::start(agent.kill().env(faketime::skew("+1d")));
     wait_until_healthy(&agent);
     run(&agent, "get --strong -n config mode").succeeds();
     wait_until("the step is reported", TIMEOUT, || agent.log().contains("was stepped by"));
