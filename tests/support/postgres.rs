@@ -53,8 +53,7 @@ impl Postgres {
 
     /// Stops the server without a checkpoint, if it runs.
     pub fn crash(&mut self) {
-        // SIGKILL would leave its backends and its shared memory behind.
-        self.0.stop(Signal::QUIT);
+        quit(&mut self.0);
     }
 
     /// Shuts the server down if it runs, and starts it with the same port and data.
@@ -105,10 +104,20 @@ impl Drop for Postgres {
 }
 
 /// Creates a database in `directory`, and returns the command that serves it to the user `weft`.
+///
+/// Call [`quit`] before the server is dropped.
 pub fn prepare_primary(directory: &Path, port: u16) -> Command {
     let mut initdb = program("initdb");
     initdb.args(["--username=weft", "--auth=trust", "--encoding=UTF8", "--locale=C"]);
     prepare(initdb, directory, port)
+}
+
+/// Stops a PostgreSQL server without a checkpoint, if it runs.
+///
+/// SIGKILL would leave its backends and its shared memory behind, and the kernel limits the number
+/// of segments.
+pub fn quit(server: &mut Server) {
+    server.stop(Signal::QUIT);
 }
 
 /// Fills a data directory with `initialize`, and returns the command that serves it.

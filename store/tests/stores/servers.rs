@@ -89,6 +89,14 @@ impl Server {
     }
 }
 
+impl Drop for Server {
+    fn drop(&mut self) {
+        if self.kind == Kind::Postgres {
+            postgres::quit(&mut self.process);
+        }
+    }
+}
+
 /// Creates the data directory in `folder`, and returns the command that runs the server.
 fn prepare(kind: Kind, folder: &Path, port: u16) -> Command {
     let data = folder.join("data");

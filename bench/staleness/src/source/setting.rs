@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use sqlx::PgPool;
-use weft_test_support::postgres::{prepare_primary, program};
+use weft_test_support::postgres::{prepare_primary, quit};
 use weft_test_support::servers::Server;
 
 use crate::database::execute;
@@ -42,10 +42,7 @@ impl Setting {
 
 impl Drop for Setting {
     fn drop(&mut self) {
-        // SIGKILL would leave the server's backends and its shared memory behind.
-        let mut stop = program("pg_ctl");
-        stop.args(["stop", "--mode=immediate", "--pgdata=data"]);
-        stop.current_dir(self.server.directory()).output().ok();
+        quit(&mut self.server);
     }
 }
 
