@@ -97,6 +97,22 @@ def test_wrapper_option_is_not_ignored_by_the_default_key(cache):
     assert [shouted(1), shouted(1, upper=True), cache.get(1)] == ["user1", "USER1", "user1"]
 
 
+def test_positional_wrapper_option_does_not_change_the_default_key(cache):
+    def name(number, prefix="user"):
+        return f"{prefix}{number}"
+
+    @cache.cached
+    @functools.wraps(name)
+    def repeated(number, times=1, *args, **kwargs):
+        return name(number, *args, **kwargs) * times
+
+    assert [repeated(1), repeated(1, prefix=2)] == ["user1", "21"]
+    assert [repeated(1, 2), repeated(1, times=2), repeated(1, 1, "u")] == ["user1user1"] * 2 + [
+        "u1"
+    ]
+    assert [cache.get("1:user"), cache.get("1:2"), repeated.key(1, 2)] == ["user1", "21", "1:2"]
+
+
 def test_wrapper_from_partial_binds_its_arguments(cache):
     partial = functools.wraps(orders)(functools.partial(orders, "session"))
     cached = cache.cached(key="{user_id}:{page}")(partial)
@@ -215,6 +231,31 @@ def test_iterator_that_callers_do_not_use_up_still_works(cache, new_cache, caplo
     assert twice(cache, "cycle", lambda: itertools.cycle("ab"), next) == ["a", "b"]
     assert twice(cache, "pages", Pages, list) == [[1], [1]]
     assert len(caplog.records) == 3
+
+
+def test_reusable_object_that_resembles_an_iterator_is_cached(cache):
+    class Pool:
+        """Like asyncpg's, whose `fetchmany` runs a query."""
+
+        def fetchmany(self, query, arguments):
+            return []
+
+    class Proxy:
+        """Like Werkzeug's and wrapt's, which define every special method."""
+
+        __class__ = property(lambda self: type(self.target))
+
+        def __init__(self, target):
+            self.target = target
+
+        def __next__(self):
+            return next(self.target)
+
+    for key, value in enumerate([Pool(), Proxy({}), itertools.repeat(1)]):
+        assert cache.get_or_load(key, lambda value=value: value) is cache.get(key) is value
+    for value in (Proxy(reversed([1])), itertools.repeat(1, 2)):
+        with pytest.raises(TypeError, match="only once"):
+            cache.get_or_load("key", lambda value=value: value)
 
 
 def test_calls_that_keep_replacing_each_other_are_reported(cache, caplog):

@@ -66,7 +66,7 @@ class Cached(_native.Function, Generic[P, R]):
             raise TypeError(f"cannot cache {function!r}; put `cached` directly above the `def`")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"cannot cache the generator {name}; return a list instead")
-        signature = _signatures.of(function)
+        signature = (_signatures.without_options if key is None else _signatures.of)(function)
         # A wrapper can have options of its own, which a given key is free to omit.
         if key is not None and signature.is_wrapped:
             signature.ignores_other_keywords = True

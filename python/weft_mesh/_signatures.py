@@ -103,6 +103,22 @@ def of(function: Any) -> Signature:
     return _of_wrapper(function, wrapped, inner) if is_function else _unknown(inner)
 
 
+def without_options(function: Any) -> Signature:
+    """Omits the wrappers' own optional parameters, so that they do not change the default key."""
+    signature, declared = of(function), {it.name for it in _declared(function)}
+    if not (options := signature.defaults.keys() - declared):
+        return signature
+    kept, is_after_option = [], False
+    for it in signature.parameters.values():
+        if it.name in options:
+            is_after_option = True
+        elif is_after_option and it.kind in _POSITIONAL:
+            kept.append(it.replace(kind=it.KEYWORD_ONLY))
+        else:
+            kept.append(it)
+    return Signature(kept, signature)
+
+
 def is_async(function: Any) -> bool:
     """Returns whether a function, or an object such as that of `sync_to_async`, is awaited."""
     if isinstance(function, functools.partial):

@@ -2,6 +2,7 @@
 
 import io
 import itertools
+import operator
 import types
 from typing import Any
 
@@ -9,7 +10,7 @@ from ._table import warn_once
 
 MISSING: Any = object()
 
-_READERS = ("__next__", "__anext__", "fetchmany")
+_READERS = ("__next__", "__anext__", "fetchone")
 PLAIN_TYPES = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
 
 
@@ -51,12 +52,19 @@ def encode(key: str, value: object, *, copies: bool) -> object:
 def _may_restart(value: object) -> bool:
     """Returns whether `__iter__` does more than return the iterator, which is not a cursor."""
     code = getattr(getattr(type(value), "__iter__", None), "__code__", None)
-    return bool(code and code.co_names) and not hasattr(value, "fetchmany")
+    return bool(code and code.co_names) and not hasattr(value, "fetchone")
 
 
 def _is_single_use(value: object) -> bool:
-    """Looks only at the type, because reading an attribute would evaluate a lazy object."""
-    classes = type(value).__mro__
+    """Looks at the type first, because reading an attribute would evaluate a lazy object."""
+    if type(value) is itertools.repeat:
+        return operator.length_hint(value, -1) >= 0
+    # A proxy has the methods of every type, and reports its target's class.
+    return _has_position(type(value)) and _has_position(value.__class__)
+
+
+def _has_position(kind: type) -> bool:
+    classes = kind.__mro__
     # A mock has every method. Django's cursor has none, and forwards them.
     modules = {it.__module__ for it in classes}
     return modules.isdisjoint(("unittest.mock", "mock.mock")) and (
