@@ -206,8 +206,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// The size counts keys, values and 120 bytes per entry. Writes beyond the limit fail with
     /// [`ReplicatedError::Full`]; nothing is evicted.
     ///
-    /// Use the same limit on all peers: opening fails with [`ReplicatedError::Limit`] if a running
-    /// replica has a higher one. To raise the limit, reopen the namespace on one peer at a time.
+    /// Use the same limit on all peers: opening fails with [`ReplicatedError::Limit`] if all other
+    /// replicas have a higher one. To raise the limit, reopen the namespace on one peer at a time.
     pub const fn limit_bytes(mut self, limit: usize) -> Self {
         self.limit = Some(limit);
         self
