@@ -1,49 +1,80 @@
-"""Runs the benchmarks, and rewrites the tables and plots of docs/benchmarks.md.
+"""Runs the benchmarks, and rewrites the figures of docs/benchmarks.md and the README.
 
 Results are saved per commit in target/bench-docs, so a second run measures only what is missing.
+The pages change only once every benchmark has a result from one commit and machine.
 """
 
 import argparse
 import os
 import shutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from docgen import markdown, runner, tables
-from docgen.catalog import BENCHMARKS, JSON
+from docgen.catalog import BENCHMARKS, CHURN, JSON
 from docgen.runner import ROOT, BenchmarkError, Run
 
 PAGE = ROOT / "docs/benchmarks.md"
+README = ROOT / "README.md"
 
 
 def say(message: str) -> None:
     print(f"bench-docs: {message}", file=sys.stderr)
 
 
-def write_block(name: str, text: str, runs: Sequence[Run]) -> None:
-    if len({run.machine for run in runs}) > 1:
-        raise BenchmarkError(f"{name} would combine results of different machines; use --again")
-    servers = sorted({server for run in runs for server in run.servers})
-    origin = "; ".join([f"Commit `{runs[0].commit}`", runs[0].machine, *servers])
-    PAGE.write_text(markdown.replace_block(PAGE.read_text(), name, f"{text}\n\n{origin}."))
+def write_blocks(page: Path, blocks: Mapping[str, str]) -> None:
+    text = page.read_text()
+    for name, block in blocks.items():
+        text = markdown.replace_block(text, name, block)
+    page.write_text(text)
 
 
-def publish(commit: str, name: str) -> None:
-    """Writes a benchmark's block and plots, and the Targets table once its sources are complete."""
-    if not (run := runner.load(commit, name)):
-        raise BenchmarkError(f"no saved result for commit {commit}")
-    command = run.command.removesuffix(f" {JSON}")
-    write_block(name, f"```sh\n{command}\n```\n\n{tables.RENDERERS[name](run.output)}", [run])
+def render(name: str, run: Run) -> str:
+    try:
+        figures = tables.RENDERERS[name](run.output)
+    except (ArithmeticError, LookupError, TypeError, ValueError) as error:
+        path = runner.directory_of(run.commit, name) / "stdout"
+        raise BenchmarkError(f"cannot render {path}: {error!r}") from error
+    return f"```sh\n{run.command.removesuffix(f' {JSON}')}\n```\n\n{figures}"
+
+
+def copy_plots(commit: str, name: str) -> None:
     for plot in BENCHMARKS[name].plots:
         shutil.copy(runner.directory_of(commit, name) / f"{plot}.svg", PAGE.parent / "plots")
-    if name in tables.TARGETS:
-        runs = {source: it for source in tables.TARGETS if (it := runner.load(commit, source))}
-        if missing := [source for source in tables.TARGETS if source not in runs]:
-            say(f"the Targets table still needs {','.join(missing)}")
-        else:
-            text = tables.targets({source: it.output for source, it in runs.items()})
-            write_block("targets", text, list(runs.values()))
+
+
+def origin(runs: Sequence[Run]) -> str:
+    if len({run.machine for run in runs}) > 1:
+        raise BenchmarkError("the saved results are from different machines; use --again")
+    servers = ", ".join(sorted({server for run in runs for server in run.servers}))
+    duration = f"{sum(run.seconds for run in runs) / 60:.0f} min"
+    row = [f"`{runs[0].commit}`", runs[0].machine, servers, duration]
+    return markdown.table(["Commit", "Machine", "Compared servers", "Time after the build"], [row])
+
+
+def publish(commit: str) -> list[str]:
+    """Writes all figures except those of churn, or returns the benchmarks without a result."""
+    names = [name for name in BENCHMARKS if name != CHURN]
+    runs = {name: run for name in names if (run := runner.load(commit, name))}
+    if missing := [name for name in names if name not in runs]:
+        return missing
+    blocks = {name: render(name, run) for name, run in runs.items()}
+    blocks["origin"] = origin(list(runs.values()))
+    headlines = tables.headlines({name: run.output for name, run in runs.items()})
+    write_blocks(PAGE, blocks)
+    write_blocks(README, headlines)
+    for name in names:
+        copy_plots(commit, name)
+    return []
+
+
+def publish_churn(commit: str) -> None:
+    if not (run := runner.load(commit, CHURN)):
+        raise BenchmarkError(f"{CHURN} has no saved result for commit {commit}")
+    footer = f"Commit `{commit}`; independent of the hardware."
+    write_blocks(PAGE, {CHURN: f"{render(CHURN, run)}\n\n{footer}"})
+    copy_plots(commit, CHURN)
 
 
 def is_saved(commit: str, name: str) -> bool:
@@ -51,26 +82,22 @@ def is_saved(commit: str, name: str) -> bool:
     return run is not None and run.machine == runner.machine()
 
 
-def regenerate(commit: str, names: Sequence[str], to_measure: Sequence[str]) -> list[str]:
+def measure(commit: str, names: Sequence[str]) -> list[str]:
     """Returns the names of the benchmarks that failed."""
-    # Report missing tools now, instead of hours into the run.
-    for name in to_measure:
+    # Report missing tools now, instead of an hour into the run.
+    for name in names:
         try:
             runner.check_needs(BENCHMARKS[name])
         except BenchmarkError as error:
             say(f"{name} will fail: {error}")
+    runner.build(commit, (BENCHMARKS[name] for name in names))
     failed = []
-    for name in names:
+    for number, name in enumerate(names, 1):
+        say(f"measuring {name} ({number} of {len(names)})")
         try:
-            if name in to_measure:
-                say(f"measuring {name} ({to_measure.index(name) + 1} of {len(to_measure)})")
-                runner.measure(commit, name, BENCHMARKS[name])
-            publish(commit, name)
+            runner.measure(commit, name, BENCHMARKS[name])
         except (BenchmarkError, OSError) as error:
             say(f"{name}: {error}")
-            failed.append(name)
-        except (ArithmeticError, LookupError, TypeError, ValueError) as error:
-            say(f"{name}: cannot render {runner.directory_of(commit, name)}/stdout: {error!r}")
             failed.append(name)
     return failed
 
@@ -104,16 +131,21 @@ def main() -> int:
     options = parse_arguments()
     if options.traces:
         os.environ["TRACES"] = str(options.traces.resolve())
-    selected = set(options.only or BENCHMARKS) - set(options.skip)
+    selected = set(options.only or BENCHMARKS.keys() - {CHURN}) - set(options.skip)
     names, to_measure = [name for name in BENCHMARKS if name in selected], []
     try:
         commit = runner.source_commit(options.render or "HEAD")
         if not options.render:
             runner.check_sources(commit)
             to_measure = [name for name in names if options.again or not is_saved(commit, name)]
-        if failed := regenerate(commit, names, to_measure):
-            say(f"failed: {','.join(failed)}")
+        if failed := measure(commit, to_measure):
+            say(f"failed, so the pages are unchanged: {','.join(failed)}")
             return 1
+        if CHURN in selected:
+            publish_churn(commit)
+        if selected - {CHURN} and (missing := publish(commit)):
+            say(f"the pages are unchanged until {commit} has results for {','.join(missing)}")
+            return int(bool(options.render))
     except BenchmarkError as error:
         say(str(error))
         return 4

@@ -1,8 +1,8 @@
 """Tests the generator of docs/benchmarks.md without running a real benchmark."""
 
-import json
 import os
 import re
+import shutil
 import tempfile
 import unittest
 from pathlib import Path
@@ -11,13 +11,20 @@ from unittest.mock import patch
 import docs
 from docgen import markdown, runner, tables
 from docgen.catalog import BENCHMARKS, Benchmark
+from docgen.runner import BenchmarkError
+
+PRINT_TABLE = r"printf '| a |\n| --- |\n| 7 |\n'"
+
+
+def blocks_of(page: Path) -> dict[str, str]:
+    return dict(markdown.BLOCK.findall(page.read_text()))
 
 
 class GeneratorTest(unittest.TestCase):
     def test_markers_and_plots_match_the_generators(self) -> None:
         page = docs.PAGE.read_text()
         names = [name for name, _ in markdown.BLOCK.findall(page)]
-        assert sorted(names) == sorted([*BENCHMARKS, "targets"])
+        assert sorted(names) == sorted([*BENCHMARKS, "origin"])
         assert page.count("<!-- begin") == page.count("<!-- end") == len(names)
         assert tables.RENDERERS.keys() == BENCHMARKS.keys()
         plots = {plot for benchmark in BENCHMARKS.values() for plot in benchmark.plots}
@@ -32,49 +39,77 @@ class GeneratorTest(unittest.TestCase):
             "| 1.00 | 0 | No |",
         ]
 
-    def test_targets_have_their_range_in_every_format(self) -> None:
-        target = {"what": "a / b", "needed": 3.0, "at_least": True, "measured": 2.5, "holds": False}
-        row = {"label": "a / b", "ratio": 2.5, "target": ">= 3", "is_met": False}
-        for output in [
-            "  FAIL      2.500 >= 3        a / b (rounds: 2.000 to 4.000)\n",
-            json.dumps({"ratios": [target | {"range": {"min": 2.0, "max": 4.0}}]}),
-            json.dumps({"rows": [row | {"weft_rounds": [4, 6], "redis_rounds": [1, 3]}]}),
-        ]:
-            assert tables.targets_in(output) == [
-                ["a / b", 2.5, "2.00 to 4.00", "at least 3", False]
-            ]
+    def test_readme_repeats_the_figures_of_the_page(self) -> None:
+        page, readme = (blocks_of(path) for path in (docs.PAGE, docs.README))
+        assert readme["staleness"] in page["staleness"]
+        figures = re.findall(r"\| [\d,.]+ ", readme["speed"])
+        assert figures
+        assert all(figure in page["invalidation"] + page["hosts"] for figure in figures)
 
-    def test_counts_and_comparisons_without_a_target_are_rows(self) -> None:
-        output = "test a::b ... Packets: 2.5 (at most 2)\n  ----      1.500             a / b\n"
-        assert tables.targets_in(output) == [
-            ["Packets", 2.5, None, "at most 2", False],
-            ["a / b", 1.5, None, None, None],
-        ]
+    def test_printed_targets_are_omitted(self) -> None:
+        printed = markdown.table(["a", "b", "Target for b", "Met"], [["x", 2, "at most 1", False]])
+        text = tables.printed_markdown(f"starting\n{printed}\n\nPackets: 3 (at most 2)\n")
+        assert text == "| a | b |\n| --- | ---: |\n| x | 2 |\n\nPackets: 3."
 
-    def test_failed_benchmarks_keep_their_blocks_and_the_rest_run(self) -> None:
+
+class PublicationTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        builds = ('echo built >> "$CARGO_TARGET_DIR/builds"',)
         fakes = {
-            "reads": Benchmark("exit 1"),
-            "valkey": Benchmark("true", ("no-such-tool",)),
-            "build": Benchmark("echo unexpected"),
-            "sinks": Benchmark("echo no failures; exit 1", completion_text="failures"),
+            "source": Benchmark(PRINT_TABLE, builds=builds),
+            "python": Benchmark(f"{PRINT_TABLE}; exit 1", builds=builds, completion_text="7"),
         }
-        directory = self.enterContext(tempfile.TemporaryDirectory())
-        page, before = Path(directory) / "page.md", docs.PAGE.read_text()
-        page.write_text(before)
-        with (
-            patch.dict(os.environ, CARGO_TARGET_DIR=directory),
-            patch.dict(BENCHMARKS, fakes),
-            patch.object(docs, "PAGE", page),
-            patch.object(docs, "say"),
-            patch.object(runner, "check_sources"),
-            patch.object(runner, "machine", return_value="a CPU"),
-        ):
-            assert docs.regenerate("abc", [*fakes], [*fakes]) == ["reads", "valkey", "build"]
-            assert [name for name in fakes if docs.is_saved("abc", name)] == ["build", "sinks"]
-        block = f"```sh\n{fakes['sinks'].command}\n```\n\n```text\nno failures\n```\n\n"
-        assert page.read_text() == markdown.replace_block(
-            before, "sinks", f"{block}Commit `abc`; a CPU."
-        )
+        for name in ("PAGE", "README"):
+            copy = Path(shutil.copy(getattr(docs, name), self.directory))
+            self.enterContext(patch.object(docs, name, copy))
+        self.enterContext(patch.dict(os.environ, CARGO_TARGET_DIR=str(self.directory)))
+        self.enterContext(patch.dict(BENCHMARKS, fakes, clear=True))
+        self.enterContext(patch.object(docs, "say"))
+        self.enterContext(patch.object(runner, "check_sources"))
+        self.enterContext(patch.object(tables, "headlines", return_value={"speed": "fast"}))
+        self.machine = self.enterContext(patch.object(runner, "machine", return_value="a CPU"))
+        self.before = docs.PAGE.read_text(), docs.README.read_text()
+
+    def assert_unchanged(self) -> None:
+        assert (docs.PAGE.read_text(), docs.README.read_text()) == self.before
+
+    def assert_refused(self, message: str) -> None:
+        # This file runs without pytest.
+        with self.assertRaisesRegex(BenchmarkError, message):  # noqa: PT027
+            docs.publish("abc")
+        self.assert_unchanged()
+
+    def test_complete_run_builds_once_and_writes_both_pages(self) -> None:
+        assert docs.measure("abc", [*BENCHMARKS]) == docs.publish("abc") == []
+        assert (self.directory / "builds").read_text() == "built\n"
+        page = blocks_of(docs.PAGE)
+        assert "| `abc` | a CPU |" in page["origin"]
+        assert all("| a |\n| ---: |\n| 7 |" in page[name] for name in BENCHMARKS)
+        assert blocks_of(docs.README)["speed"].strip() == "fast"
+
+    def test_failed_benchmarks_publish_nothing_and_the_rest_are_saved(self) -> None:
+        BENCHMARKS["reads"] = Benchmark("exit 1", builds=())
+        BENCHMARKS["valkey"] = Benchmark("true", ("no-such-tool",), builds=())
+        assert docs.measure("abc", ["reads", "valkey", "source", "python"]) == ["reads", "valkey"]
+        assert docs.publish("abc") == ["reads", "valkey"]
+        self.assert_unchanged()
+
+    def test_commits_are_not_mixed(self) -> None:
+        assert docs.measure("abc", ["source"]) == docs.measure("def", ["python"]) == []
+        assert docs.publish("def") == ["source"]
+        self.assert_unchanged()
+
+    def test_machines_are_not_mixed(self) -> None:
+        docs.measure("abc", ["source"])
+        self.machine.return_value = "another CPU"
+        docs.measure("abc", ["python"])
+        self.assert_refused("different machines")
+
+    def test_unexpected_output_publishes_nothing(self) -> None:
+        BENCHMARKS["python"] = Benchmark("echo unexpected", builds=())
+        docs.measure("abc", [*BENCHMARKS])
+        self.assert_refused("cannot render .*python")
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Regenerates every table and plot of docs/benchmarks.md from one commit, on this machine.
+# Regenerates the figures of docs/benchmarks.md and the README from one commit, on this machine.
 #
-#   scripts/bench-docs.sh --traces DIR             everything (several hours); resumes if repeated
-#   scripts/bench-docs.sh --traces DIR --skip build,churn    without the two longest
-#   scripts/bench-docs.sh --only cache,redis --again         replaces their saved results
-#   scripts/bench-docs.sh --render COMMIT          only renders that commit's saved results
+#   scripts/bench-docs.sh --traces DIR                 all except churn; resumes if repeated
+#   scripts/bench-docs.sh --only churn                 the long run, which states its own commit
+#   scripts/bench-docs.sh --only cache,redis --again   replaces their saved results
+#   scripts/bench-docs.sh --render COMMIT              only renders that commit's saved results
 #
 # WEFT_BINARY and WEFT_BENCH_BINARY select a prebuilt agent and weft-bench, which must be release
 # builds of the current commit. Relative paths in them start at the repository's root.

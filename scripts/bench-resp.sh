@@ -25,8 +25,8 @@ die() {
 
 [[ "$(uname -s)" == Linux ]] || die "this benchmark needs Linux"
 root="$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)"
-# scripts/install-tools.sh puts Node here if the system's is missing or too old.
-PATH="$root/target/tools/node/bin:$PATH"
+# scripts/install-tools.sh puts Valkey here, and Node if the system's is missing or too old.
+PATH="$root/target/tools/node/bin:$PATH:$root/target/tools/bin"
 for tool in python3 redis-server redis-benchmark; do
   command -v "$tool" >/dev/null || die "$tool is not installed"
 done

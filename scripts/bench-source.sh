@@ -22,10 +22,9 @@ die() {
 [[ $* == "" || $* == --quick ]] || { echo "usage: $0 [--quick]" >&2; exit 2; }
 [[ "$(uname -s)" == Linux ]] || die "this benchmark needs Linux"
 root="$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)"
-target="$(realpath -m -- "${CARGO_TARGET_DIR:-$root/target}")"
-
-build=(--release --package=weft-{agent,bench-staleness} --features weft-agent/postgres --bins)
-(cd "$root" && cargo build --target-dir "$target" "${build[@]}") || die "the build failed"
+# shellcheck source=scripts/lib/bench.sh
+source "$root/scripts/lib/bench.sh"
+build_optimised --bin weft --bin weft-bench-staleness || die "the build failed"
 
 # Not /tmp, which is often in memory, where fsync costs nothing.
 export TMPDIR=${TMPDIR:-/var/tmp}

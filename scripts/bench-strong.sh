@@ -24,12 +24,12 @@ die() {
 [[ "$(uname -s)" == Linux ]] || die "this benchmark needs Linux"
 command -v etcd >/dev/null || die "etcd is not installed; on Debian, install etcd-server"
 root="$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)"
-target="$(realpath -m -- "${CARGO_TARGET_DIR:-$root/target}")"
+# shellcheck source=scripts/lib/bench.sh
+source "$root/scripts/lib/bench.sh"
 
-# Selecting both packages unifies their features, so the library is built once.
-build=(--release --target-dir "$target" -p weft-agent -p weft-bench-strong --bin weft-bench-strong)
-[[ -n "${WEFT_BINARY:-}" ]] || build+=(--bin weft)
-(cd "$root" && cargo build "${build[@]}") || die "the build failed"
+programs=(--bin weft-bench-strong)
+[[ -n "${WEFT_BINARY:-}" ]] || programs+=(--bin weft)
+build_optimised "${programs[@]}" || die "the build failed"
 
 export WEFT_BINARY="${WEFT_BINARY:-$target/release/weft}"
 # Not /tmp, which is often in memory, where fsync costs nothing.

@@ -2,30 +2,31 @@
 
 from dataclasses import dataclass
 
+OPTIMISED = "root=$PWD; source scripts/lib/bench.sh; build_optimised --bins"
+SIMULATOR = "cargo build --release -p weft-sim"
+
 
 @dataclass(frozen=True)
 class Benchmark:
     # A Bash command, run in the repository's root and shown on the page.
     command: str
     needs: tuple[str, ...] = ()
-    # Runs first, in the same shell.
-    setup: str = ":"
+    # Bash commands that run before the first measurement, once for all benchmarks.
+    builds: tuple[str, ...] = (OPTIMISED,)
     # Names of the SVG files to publish. With more than one, --plot takes a directory.
     plots: tuple[str, ...] = ()
     # If the output has this text, exit code 1 means only that a target was missed.
     completion_text: str | None = None
 
 
-REDIS, NATS, VALKEY, ETCD = "redis-server", "nats-server", "valkey-server", "etcd"
+REDIS, NATS, VALKEY, ETCD = "redis-server", "nats-server", "valkey-9.1", "etcd"
 # The compared systems, whose versions the page states.
 SERVERS = {REDIS: "Redis", NATS: "NATS", VALKEY: "Valkey", ETCD: "etcd"}
 DEFAULT_REMEDY = "run scripts/install-tools.sh"
 REMEDIES = {
     "root": "run as root, which network namespaces require",
     "traces": "pass --traces DIR, a directory of NAME.u32.zst files",
-    "cargo": "install Rust from https://rustup.rs",
     ETCD: "install Debian's etcd-server",
-    VALKEY: "install valkey-server from conda-forge, and append its directory to PATH",
 }
 
 LOCAL = "scripts/bench-local.sh"
@@ -42,104 +43,71 @@ CACHE_PLOTS = (
     "bytes_per_entry",
 )
 SERVICE_SCENARIOS = (
-    "idle_ttl",
     "ttl_hit_1k",
     "ttl_hit_10k",
     "ttl_hit_10k_default",
     "load_miss",
     "mixed_80_20_struct",
 )
-RELEASE_AGENT = """
-[[ -n ${WEFT_BINARY:-} ]] || cargo build --release -p weft-agent --bin weft
-export WEFT=${WEFT_BINARY:-${CARGO_TARGET_DIR:-target}/release/weft}"""
 
-# In running order, with the longest runs last.
+# Takes hours and does not depend on the hardware, so it runs only on request.
+CHURN = "churn"
+# In running order. Runs that a reader will compare are adjacent, because shared machines drift.
 BENCHMARKS = {
-    "service": Benchmark(f"scripts/bench-cache.sh --only {','.join(SERVICE_SCENARIOS)} {JSON}"),
-    "miss-cost": Benchmark(
-        "scripts/miss-cost.sh",
-        ("cargo", "valgrind"),
-        setup="[[ -n ${WEFT_SIM:-} ]] || scripts/test-simulator.sh scripted",
-    ),
-    "packets": Benchmark("cargo test -p weft-proto --lib -- --nocapture costs_of", ("cargo",)),
-    "cache": Benchmark(
-        f"scripts/bench-cache.sh --only {','.join(CACHE_PLOTS)},hot_clone,ttl_cost,own_costs"
-        f" {JSON}",
-        plots=CACHE_PLOTS,
+    "staleness": Benchmark(
+        f"{LOCAL} staleness {JSON}", (REDIS,), builds=(f"{LOCAL} staleness --help > /dev/null",)
     ),
     "invalidation": Benchmark(f"{LOCAL} --rate 0,10000,1000 --seconds 2 {JSON}", (NATS, REDIS)),
+    "broker-throughput": Benchmark(
+        f"{LOCAL} brokers --only throughput --rounds 5 {JSON}", (NATS, REDIS)
+    ),
     "hosts": Benchmark(
         f"{LOCAL} --network 250us --seconds 2 {SYSTEMS} {JSON}", (NATS, REDIS, "root")
     ),
-    "replicated": Benchmark(f"{LOCAL} replicated", (REDIS,), plots=("writes",)),
-    "redis": Benchmark(
-        f"scripts/bench-resp.sh {JSON}",
-        (REDIS, "redis-benchmark"),
-        setup="scripts/test-clients.sh install",
-    ),
-    "valkey": Benchmark(
-        f"scripts/bench-resp.sh --server {VALKEY} --only get,set,set-10kb,set-1mb,forwarded {JSON}",
-        (VALKEY, "redis-benchmark"),
-    ),
-    "staleness": Benchmark(f"{LOCAL} staleness {JSON}", (REDIS, "cargo")),
-    "source": Benchmark("scripts/bench-source.sh", ("cargo",)),
-    "failover": Benchmark(f"{LOCAL} regions"),
     "regions": Benchmark(
         f"{LOCAL} --peers 4 --publishers 2 --systems weft,weft-regions,nats,nats-regions"
         f" --rate 1000,0 --seconds 2 --rounds 3 {JSON}",
         (NATS,),
     ),
-    "memory": Benchmark(f"{MEMORY} idle limit small changes", (REDIS,), completion_text="FLUSHALL"),
-    "memory-shapes": Benchmark(f"{MEMORY} shapes", (REDIS,), completion_text="| Data"),
-    "redis-costs": Benchmark(
-        f"{MEMORY} edits trims sketches bitmaps save", (REDIS,), completion_text="saving"
-    ),
-    "sinks": Benchmark("scripts/bench-sink.sh", ("nginx", "curl")),
-    "reads": Benchmark(f"{LOCAL} reads", (REDIS,), plots=("reads",)),
-    "options": Benchmark(
-        f"{LOCAL} --rate 1000 --seconds 2 --rounds 3 --systems weft,weft-acked,weft-watched {JSON}"
-    ),
+    "failover": Benchmark(f"{LOCAL} regions"),
     "idle": Benchmark(f"{LOCAL} idle {JSON}"),
-    "scaling": Benchmark(f"{LOCAL} scaling {JSON}"),
-    "broker-throughput": Benchmark(
-        f"{LOCAL} brokers --only throughput --rounds 5 {JSON}", (NATS, REDIS)
+    "source": Benchmark("scripts/bench-source.sh"),
+    "service": Benchmark(f"scripts/bench-cache.sh --only {','.join(SERVICE_SCENARIOS)} {JSON}"),
+    "cache": Benchmark(
+        f"scripts/bench-cache.sh --only {','.join(CACHE_PLOTS)},hot_clone {JSON}", plots=CACHE_PLOTS
     ),
-    "broker-outage": Benchmark(f"{LOCAL} brokers --only outage {JSON}", (NATS, REDIS)),
-    "broker-regions": Benchmark(f"{LOCAL} brokers --only regions {JSON}", (NATS, REDIS, "kcat")),
-    "dashboard": Benchmark(f"{LOCAL} dashboard"),
+    "reads": Benchmark(f"{LOCAL} reads", (REDIS,), plots=("reads",)),
+    "python": Benchmark(
+        "scripts/bench-python.sh",
+        (REDIS,),
+        builds=("scripts/bench-python.sh --help > /dev/null",),
+        completion_text="packages",
+    ),
+    "replicated": Benchmark(f"{LOCAL} replicated", (REDIS,), plots=("writes",)),
+    "redis": Benchmark(
+        f"scripts/bench-resp.sh {JSON}",
+        (REDIS, "redis-benchmark"),
+        builds=(OPTIMISED, "scripts/test-clients.sh install"),
+    ),
+    "valkey": Benchmark(
+        f"scripts/bench-resp.sh --server {VALKEY} --only get,set,set-10kb,set-1mb,forwarded {JSON}",
+        (VALKEY, "redis-benchmark"),
+    ),
+    "strong": Benchmark(f"scripts/bench-strong.sh --rounds 5 {JSON}", (ETCD,)),
+    "memory": Benchmark(
+        f"{MEMORY} idle limit small", (REDIS,), completion_text="900,000 sorted sets"
+    ),
+    "memory-shapes": Benchmark(f"{MEMORY} shapes", (REDIS,), completion_text="| Data"),
     "hit-ratio": Benchmark(
         f'scripts/bench-cache.sh --only hit_ratio --traces "$TRACES" {JSON}',
         ("traces",),
         plots=("hit_ratio_1", "hit_ratio_10"),
     ),
-    "python": Benchmark("scripts/bench-python.sh", (REDIS, "cargo"), completion_text="packages"),
-    "python-recycle": Benchmark(
-        "scripts/bench-python.sh recycle", ("cargo", "root"), completion_text="Recycles"
-    ),
-    "browser": Benchmark(
-        "scripts/test-browser.sh bench 2>&1", ("npm", "chromium", "firefox-esr"), RELEASE_AGENT
-    ),
     "mesh-size": Benchmark(
-        f"{SIM} scale --peers 5,50,500,1000 {JSON}", ("cargo",), plots=("scale",)
+        f"{SIM} scale --peers 5,50,500,1000 --loaded 1000 {JSON}",
+        builds=(SIMULATOR,),
+        plots=("scale",),
+        completion_text='"complete":true',
     ),
-    "mesh-load": Benchmark(
-        f"{SIM} scale --peers 5 --loaded 1000 {JSON}", ("cargo",), completion_text='"complete":true'
-    ),
-    "strong": Benchmark(f"scripts/bench-strong.sh --rounds 5 {JSON}", (ETCD, "cargo")),
-    "phases": Benchmark("cargo test -p weft-cache --lib -- --nocapture hit_ratio", ("cargo",)),
-    "mass-failure": Benchmark(
-        "cargo test -p weft-proto --lib -- --nocapture mass_failure_is_detected", ("cargo",)
-    ),
-    "detection": Benchmark(
-        "cargo test -p weft-mesh --lib --features planted -- --nocapture each_profile_detects",
-        ("cargo",),
-    ),
-    # This script always runs target/debug/weft.
-    "dashboard-delay": Benchmark(
-        "scripts/test-dashboard.sh delay",
-        ("cargo", "npm", "chromium"),
-        "cargo build --target-dir target",
-    ),
-    "build": Benchmark("scripts/bench-build.sh", ("cargo",)),
-    "churn": Benchmark(f"{SIM} churn --shrink 64", ("cargo",), plots=("churn",)),
+    CHURN: Benchmark(f"{SIM} churn --shrink 64", builds=(SIMULATOR,), plots=("churn",)),
 }

@@ -7,8 +7,12 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
+import time
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import IO
 
 from .catalog import DEFAULT_REMEDY, REMEDIES, SERVERS, Benchmark
 
@@ -28,6 +32,7 @@ class Run:
     machine: str
     servers: list[str]
     output: str
+    seconds: float
 
 
 def output_of(*command: str) -> str:
@@ -71,13 +76,36 @@ def server_version(program: str) -> str:
     return f"{name} {version[0]}" if version else name
 
 
+def target_directory() -> Path:
+    return ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+
+
 def directory_of(commit: str, name: str) -> Path:
-    return ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "bench-docs" / commit / name
+    return target_directory() / "bench-docs" / commit / name
 
 
 def load(commit: str, name: str) -> Run | None:
     path = directory_of(commit, name) / "run.json"
     return Run(**json.loads(path.read_text())) if path.exists() else None
+
+
+def bash(script: str, commit: str, stdout: IO[str]) -> int:
+    defaults = {
+        # Otherwise a commit to the documentation would rebuild the agent between measurements.
+        "WEFT_COMMIT": commit,
+        "WEFT_BINARY": str(target_directory() / "release/weft"),
+        "WEFT_BENCH_BINARY": str(target_directory() / "release/weft-bench"),
+    }
+    command, variables = ["bash", "-ec", script], defaults | os.environ
+    return subprocess.call(
+        command, cwd=ROOT, env=variables, stdin=subprocess.DEVNULL, stdout=stdout
+    )
+
+
+def build(commit: str, benchmarks: Iterable[Benchmark]) -> None:
+    for script in dict.fromkeys(script for benchmark in benchmarks for script in benchmark.builds):
+        if bash(script, commit, sys.stderr) != 0:
+            raise BenchmarkError(f"this build failed: {script}")
 
 
 def measure(commit: str, name: str, benchmark: Benchmark) -> None:
@@ -87,19 +115,17 @@ def measure(commit: str, name: str, benchmark: Benchmark) -> None:
     servers = [server_version(need) for need in benchmark.needs if need in SERVERS]
     directory, saved = directory_of(commit, f"{name}.partial"), directory_of(commit, name)
     directory.mkdir(parents=True, exist_ok=True)
-    script = f"{{ {benchmark.setup}; }} >&2; {benchmark.command}"
+    script = benchmark.command
     if plots := benchmark.plots:
         destination = directory if len(plots) > 1 else directory / f"{plots[0]}.svg"
         script += f" --plot {shlex.quote(str(destination))}"
-    log = directory / "stdout"
+    log, start = directory / "stdout", time.monotonic()
     with log.open("w") as stdout:
-        status = subprocess.call(
-            ["bash", "-ec", script], cwd=ROOT, stdin=subprocess.DEVNULL, stdout=stdout
-        )
+        status = bash(script, commit, stdout)
     output, completion = log.read_text(), benchmark.completion_text
     if status != 0 and not (status == 1 and completion and completion in output):
         raise BenchmarkError(f"exit code {status}; its output is in {log}")
-    run = Run(benchmark.command, commit, machine(), servers, output)
+    run = Run(benchmark.command, commit, machine(), servers, output, time.monotonic() - start)
     (directory / "run.json").write_text(json.dumps(asdict(run)))
     shutil.rmtree(saved, ignore_errors=True)
     directory.rename(saved)

@@ -6,38 +6,18 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from .markdown import Cell, cell, table
+from .markdown import cell, table
 
-VERDICT = ["Range", "Target", "Met"]
-# Rows of the Targets table by benchmark: a prefix of the label, and a description if that is unfit.
-TARGETS: dict[str, list[tuple[str, str | None]]] = {
-    "service": [
-        ("idle_ttl", "Idle cache of a million entries with a TTL, % of a core"),
-        ("ttl_hit_1k,", "Hit with a TTL, 1,000 keys, relative to quick_cache"),
-        ("ttl_hit_10k,", "The same with 10,000 keys"),
-        ("ttl_hit_10k_default,", "The same at the default capacity"),
-        (
-            "mixed_80_20_struct, 1 thread: weft+drop_inline",
-            "20 % overwrites of structs with `drop_inline`, relative to quick_cache",
-        ),
-    ],
-    "miss-cost": [("Instructions", None)],
-    "packets": [
-        ("Packets per record and receiver, 1 of", None),
-        ("Packets per record and receiver, 5 of", None),
-        ("Wake-ups", None),
-    ],
-    "python": [("Packets", None)],
-    "invalidation": [
-        ("records/s", "Invalidations at full speed, encrypted, relative to NATS"),
-        ("bytes", "Bytes per record and receiver in that run"),
-    ],
-    "hosts": [("p50", "p50 of an invalidation behind 250 µs links, relative to the best broker")],
+# The benchmarks also print their developers' targets, which the pages omit.
+TARGET_HEADINGS = ("Target", "At most", "Met")
+SYSTEMS = {
+    "weft-sealed": "Weft, encrypted",
+    "weft": "Weft",
+    "weft-regions": "Weft, two regions",
+    "nats": "NATS core",
+    "nats-regions": "NATS core, two regions",
+    "redis": "Redis Pub/Sub",
 }
-PRINTED_TARGET = re.compile(
-    r"^  (pass|FAIL|----) +(\S+) ([<>]= \S+)? +(.+?)(?: \(rounds: (\S+) to (\S+)\))?$", re.MULTILINE
-)
-PRINTED_COUNT = re.compile(r"^(?:test .+ \.\.\. )?(.+): ([\d.]+) \(at most (\S+)\)$", re.MULTILINE)
 
 
 def json_lines(output: str) -> list[Any]:
@@ -65,59 +45,6 @@ def text_table(pattern: str, *headings: str) -> Callable[[str], str]:
     return lambda output: table(headings, re.findall(pattern, output, re.MULTILINE))
 
 
-def verdict(ratios: Iterable[float], target: str | None, is_met: bool | None) -> list[Cell]:
-    ordered = sorted(ratios)
-    spread = f"{cell(ordered[0])} to {cell(ordered[-1])}" if ordered else None
-    return [spread, target and target.replace(">=", "at least").replace("<=", "at most"), is_met]
-
-
-def json_target(target: Any) -> list[Cell]:
-    sign = ">=" if target["at_least"] else "<="
-    bound = None if target["needed"] is None else f"{sign} {target['needed']:g}"
-    spread = target.get("range", target.get("interval", {})).values()
-    return [target["what"], target["measured"], *verdict(spread, bound, target["holds"])]
-
-
-def compared_target(row: Any) -> list[Cell]:
-    pairs = zip(row["weft_rounds"], row.get("redis_rounds") or row["baseline_rounds"], strict=True)
-    ratios = (weft / other for weft, other in pairs)
-    return [row["label"], row["ratio"], *verdict(ratios, row["target"], row["is_met"])]
-
-
-def targets_in(output: str) -> list[list[Cell]]:
-    """Returns the label, result and verdict of each target, from any of the output formats."""
-    if '"weft_rounds"' in output:
-        return [compared_target(row) for row in json.loads(output)["rows"]]
-    if output.startswith("{"):
-        return [json_target(it) for line in json_lines(output) for it in line.get("ratios", [])]
-    counts: list[list[Cell]] = [
-        [what, float(value), *verdict([], f"<= {most}", float(value) <= float(most))]
-        for what, value, most in PRINTED_COUNT.findall(output)
-    ]
-    is_met = {"pass": True, "FAIL": False}.get
-    return counts + [
-        [what, float(value), *verdict(map(float, filter(None, ends)), bound or None, is_met(word))]
-        for word, value, bound, what, *ends in PRINTED_TARGET.findall(output)
-    ]
-
-
-def with_targets(output: str, *tables: str) -> str:
-    if rows := targets_in(output):
-        tables += (table(["Check", "Result", *VERDICT], rows),)
-    return "\n\n".join(tables)
-
-
-def targets(outputs: Mapping[str, str]) -> str:
-    rows = []
-    for name, wanted in TARGETS.items():
-        for start, description in wanted:
-            found = [row for row in targets_in(outputs[name]) if str(row[0]).startswith(start)]
-            if not found:
-                raise ValueError(f"{name} has no target {start!r}")
-            rows.append([description or found[0][0], *found[0][1:]])
-    return table(["Measurement", "Result", *VERDICT], rows)
-
-
 def summary(output: str) -> str:
     """Converts the table that bench/src/summary.rs prints."""
     found = re.findall(r"^(.{42,}?)  +(-?[\d.]+) (\S*)$", output, re.MULTILINE)
@@ -126,7 +53,12 @@ def summary(output: str) -> str:
         [label.strip(), value if "." in value else float(value), "µs" if unit == "us" else unit]
         for label, value, unit in found
     ]
-    return with_targets(output, table(["Measurement", "Result", "Unit"], rows))
+    return table(["Measurement", "Result", "Unit"], rows)
+
+
+def systems_in(report: Any) -> dict[str, Any]:
+    runs = ({"weft": report} if "records" in report else {}) | report["peers_compared"]
+    return {label: runs[name] for name, label in SYSTEMS.items() if name in runs}
 
 
 def cluster(output: str) -> str:
@@ -140,31 +72,24 @@ def cluster(output: str) -> str:
     rows = []
     for report in json_lines(output):
         load = f"{report['rate']:,}/s" if report["rate"] else "Full speed"
-        systems = ({"weft": report} if "records" in report else {}) | report["peers_compared"]
-        for name in sorted(systems, key=lambda name: not name.startswith("weft")):
-            run = systems[name]
+        for name, run in systems_in(report).items():
             call_us = run["publish_ns"] and run["publish_ns"]["p50"] / 1000
             rows.append([load, name, *(at(run, path) for path in columns.values()), call_us])
             load = ""
         if report["rate"] == 1000:
             floor = report["floor"]["fanout_us"]
-            rows.append(["", "bare UDP", None, floor["p50"], floor["p99"], None, None, None])
+            rows.append(["", "Bare UDP", None, floor["p50"], floor["p99"], None, None, None])
     return table(["Load", "System", *columns, "Publish call p50, µs"], rows)
 
 
 def comparison(server: str, field: str, output: str) -> str:
-    rows = [
-        [row["label"], row["weft"], row[field], *compared_target(row)[1:]]
-        for row in json.loads(output)["rows"]
-    ]
-    return table(["Workload", "Weft", server, "Ratio", *VERDICT], rows)
-
-
-def brokers(columns: Mapping[str, str], output: str) -> str:
-    reports = json_lines(output)
-    checks = [[report["broker"], *json_target(it)] for report in reports for it in report["ratios"]]
-    figures = records({"Broker": "broker", **columns}, reports)
-    return f"{figures}\n\n{table(['Broker', 'Check', 'Result', *VERDICT], checks)}"
+    rows = []
+    for row in json.loads(output)["rows"]:
+        pairs = zip(row["weft_rounds"], row[f"{field}_rounds"], strict=True)
+        ratios = sorted(weft / other for weft, other in pairs)
+        spread = f"{cell(ratios[0])} to {cell(ratios[-1])}"
+        rows.append([row["label"], row["weft"], row[field], row["ratio"], spread])
+    return table(["Workload", "Weft", server, "Ratio", "Range over rounds"], rows)
 
 
 def service(output: str) -> str:
@@ -182,7 +107,7 @@ def service(output: str) -> str:
         [label, *(at(report[key][it], "cpu_ns.1") if it in report[key] else None for it in caches)]
         for key, label in workloads.items()
     ]
-    return with_targets(output, table(["CPU ns per call, one thread", *caches.values()], rows))
+    return table(["CPU ns per call, one thread", *caches.values()], rows)
 
 
 def cache(output: str) -> str:
@@ -206,18 +131,8 @@ def cache(output: str) -> str:
         ]
         mark = " ¹" if report["hot_borrow"][name]["kind"] == "bound" else ""
         rows.append([name + mark, *figures, report["bytes_per_entry"].get(name)])
-    costs = {
-        "Invalidating a prefix that matches nothing": "prefix_us",
-        "Invalidating a million entries by prefix": "million_us.1",
-        "Invalidating a million entries by pattern": "million_us.2",
-    }
-    cost_rows = [[label, at(report["own_costs"], path)] for label, path in costs.items()]
-    return with_targets(
-        output,
-        table(["Cache", *columns, "Bytes per entry"], rows),
-        "¹ For reference: a map without eviction, or a prototype.",
-        table(["Operation", "µs"], cost_rows),
-    )
+    figures_table = table(["Cache", *columns, "Bytes per entry"], rows)
+    return f"{figures_table}\n\n¹ For reference: a map without eviction, or a prototype."
 
 
 def hit_ratio(output: str) -> str:
@@ -226,56 +141,42 @@ def hit_ratio(output: str) -> str:
     rows = [
         [name, *(f"{100 * means[size][name]:.1f} %" for size in ("1%", "10%"))] for name in names
     ]
-    worst = [row for row in targets_in(output) if "worst trace" in str(row[0])]
-    checks = table(["Check", "Result", *VERDICT], worst)
-    return f"{table(['Policy', '1 % capacity', '10 % capacity'], rows)}\n\n{checks}"
-
-
-def phases(output: str) -> str:
-    rows = [
-        [name, *(f"{100 * float(ratio):.1f} %" for ratio in [*ratios.split(","), overall])]
-        for name, ratios, overall in re.findall(r"(\w+): \[(.+)\], overall (\S+)", output)
-    ]
-    return table(["Policy", "Zipf", "Drift", "Zipf with a scan", "Other keys", "Whole trace"], rows)
-
-
-def mass_failure(output: str) -> str:
-    found = re.findall(r"(\d+ of \d+): (\S+)s, at most (\S+)s; without: (\S+)s", output)
-    rows = [[peers, *map(float, times)] for peers, *times in found]
-    return table(["Crashed peers", "Median, s", "Maximum, s", "Without roll calls, one seed"], rows)
+    return table(["Policy", "1 % capacity", "10 % capacity"], rows)
 
 
 def mesh_size(output: str) -> str:
     columns = {
-        "Peers": "peers",
+        "Idle peers": "peers",
         "Packets/s": "packets_per_second",
         "Bytes/s": "bytes_per_second",
         "Freshness horizon age p50, ms": "horizon_lag_p50_ms",
         "p99, ms": "horizon_lag_p99_ms",
         "All peers detect a crash within, ms": "detection_all_ms",
     }
-    return records(columns, json.loads(output)["idle"])
-
-
-def mesh_load(output: str) -> str:
-    row = json.loads(output)["loaded"]
-    columns = {
-        "Peers": "peers",
-        "Delivered without repair (target: at least 99.9 %)": "percent",
-        "Packets per peer and batch (target: at most 2.2)": "batch_packets_per_peer_and_batch",
-        "Freshness horizon age p99, ms": "horizon_lag_p99_ms",
+    report = json.loads(output)
+    loaded = report["loaded"] | {"percent": f"{100 * report['loaded']['first_try']:.2f} %"}
+    under_load = {
+        "Peers under load": "peers",
+        "Delivered without repair": "percent",
+        "Packets per peer and batch": "batch_packets_per_peer_and_batch",
+        "Freshness horizon age p50, ms": "horizon_lag_p50_ms",
+        "p99, ms": "horizon_lag_p99_ms",
     }
-    return records(columns, [row | {"percent": f"{100 * row['first_try']:.3f} %"}])
+    return f"{records(columns, report['idle'])}\n\n{records(under_load, [loaded])}"
 
 
-def verbatim(start: str, output: str) -> str:
-    """Quotes the output from the first occurrence of `start`."""
-    return f"```text\n{output[output.index(start) :].rstrip()}\n```"
+def without_targets(paragraph: str) -> str:
+    if not paragraph.startswith("| "):
+        return re.sub(r" \(at most \S+\)$", ".", paragraph)
+    lines = [[text.strip() for text in line.split("|")[1:-1]] for line in paragraph.splitlines()]
+    columns = [it for it in zip(*lines, strict=True) if not it[0].startswith(TARGET_HEADINGS)]
+    headings, _, *rows = zip(*columns, strict=True)
+    return table(headings, rows)
 
 
 def printed_markdown(output: str) -> str:
     """Returns the output from its first table."""
-    return output[output.index("| ") :].rstrip()
+    return "\n\n".join(map(without_targets, output[output.index("| ") :].rstrip().split("\n\n")))
 
 
 def staleness(output: str) -> str:
@@ -287,83 +188,47 @@ def staleness(output: str) -> str:
     return table(["Fault", *systems], ([fault, *row.values()] for fault, row in faults.items()))
 
 
+def headlines(outputs: Mapping[str, str]) -> dict[str, str]:
+    """Returns the README's blocks."""
+    (full_speed,) = (systems_in(it) for it in json_lines(outputs["invalidation"]) if not it["rate"])
+    columns = {
+        "System": "name",
+        "Invalidations/s at full speed": "full_speed.records_per_second",
+        "Bytes each at full speed": "full_speed.wire_bytes_per_record",
+        "p50 latency at 1,000/s with hosts 250 µs apart, µs": "apart.latency_us.p50",
+    }
+    rows = [
+        {"name": name, "full_speed": full_speed[name], "apart": apart}
+        for name, apart in systems_in(json.loads(outputs["hosts"])).items()
+    ]
+    return {"staleness": staleness(outputs["staleness"]), "speed": records(columns, rows)}
+
+
 RENDERERS: dict[str, Callable[[str], str]] = {
-    **dict.fromkeys(["invalidation", "hosts", "options", "regions"], cluster),
-    **dict.fromkeys(["replicated", "reads", "failover", "dashboard"], summary),
-    **dict.fromkeys(["python", "python-recycle", "memory-shapes", "source"], printed_markdown),
-    **dict.fromkeys(["miss-cost", "packets"], with_targets),
+    **dict.fromkeys(["invalidation", "hosts", "regions"], cluster),
+    **dict.fromkeys(["replicated", "reads", "failover"], summary),
+    **dict.fromkeys(["python", "memory-shapes", "source"], printed_markdown),
     "service": service,
     "cache": cache,
     "hit-ratio": hit_ratio,
-    "phases": phases,
     "staleness": staleness,
-    "mass-failure": mass_failure,
     "mesh-size": mesh_size,
-    "mesh-load": mesh_load,
     "redis": partial(comparison, "Redis", "redis"),
     "valkey": partial(comparison, "Valkey", "redis"),
     "strong": partial(comparison, "etcd", "baseline"),
-    "sinks": partial(verbatim, "no failures"),
-    "browser": partial(verbatim, "dist/index.js"),
-    "broker-throughput": partial(
-        brokers,
+    "broker-throughput": json_table(
         {
+            "Broker": "broker",
             "Weft, records/s to all": "weft.records_per_second",
             "Plain Pub/Sub, records/s": "plain.records_per_second",
-            "Plain Pub/Sub, bytes per record and receiver": "plain.wire_bytes_per_record",
-        },
-    ),
-    "broker-outage": json_table(
-        {
-            "Broker": "broker",
-            "Records lost (target: 0)": "lost",
-            "Flushes (target: 0)": "flushes",
-            "Catch-up, s (target: at most 3)": "catch_up_seconds",
-        }
-    ),
-    "broker-regions": json_table(
-        {
-            "Broker": "broker",
-            "Lost silently (target: 0)": "lost_silently",
-            "Replaced by a flush": "lost",
-            "Backlog applied after the broker's return, s": "backlog_seconds",
-            "Longest delay during the gateway failovers, s": "later_delay_seconds",
+            "Weft, bytes per record and receiver": "weft.wire_bytes_per_record",
+            "Plain Pub/Sub, bytes": "plain.wire_bytes_per_record",
         }
     ),
     "idle": json_table(
         {"Peers": "peers", "Bytes/s": "bytes_per_second", "% of a core": "cpu_percent"}
     ),
-    "scaling": json_table(
-        {
-            "Operation": "case",
-            "n": "size",
-            "Cost at n": "cost_at_n",
-            "Cost at 10n": "cost_at_10n",
-            "Unit": "unit",
-            "Ratio": "ratio",
-        }
-    ),
-    **dict.fromkeys(
-        ["memory", "redis-costs"],
-        text_table(
-            r"^(.+?) +([\d.]+)  <= ([\d.]+) *(met|NOT MET)$",
-            "Measurement",
-            "Result",
-            "At most",
-            "Verdict",
-        ),
-    ),
-    "detection": text_table(r"(\w+): median (\S+), maximum (\S+)", "Profile", "Median", "Maximum"),
-    "dashboard-delay": text_table(
-        r"^(\d+) changes: median (.+), maximum (.+)", "Changes", "Median", "Maximum"
-    ),
-    "build": text_table(
-        r"^(.+): (\d+ s) elapsed, (\d+ s) user, (\d+ s) system",
-        "Command",
-        "Elapsed",
-        "User CPU",
-        "System CPU",
-    ),
+    "memory": text_table(r"^(.+?) +([\d.]+)  <= [\d.]+ *(?:met|NOT MET)$", "Measurement", "Result"),
     "churn": text_table(
         r"^(10000|50000|100000) lifetimes, (\S+ h): (\d+)\D+(\d+)\D+(\d+)",
         "Lifetimes",
