@@ -103,7 +103,10 @@ impl Collector {
             let about = Vec::from_iter(others.take(DOUBTS_MAX).map(str::to_owned));
             // Rotate, so that the forwarding is spread over the mesh.
             let via = helpers.iter().cycle().skip(index).take(helpers.len());
-            let via = via.copied().filter(|helper| helper != name).take(HELPERS).collect();
+            let mut via = Vec::from_iter(via.copied().filter(|helper| helper != name));
+            // Prefer those that have reached it. The others may be behind the same broken link.
+            via.sort_by_key(|helper| !canaries[*helper].as_ref().is_ok_and(|it| has_ack(it, name)));
+            via.truncate(HELPERS);
             let is_silent =
                 !member.is_live || matches!(canaries.get(name), Some(Err(InspectError::NoReply)));
             let pause = if is_silent { Duration::ZERO } else { FORWARD_PAUSE };

@@ -35,6 +35,18 @@ fn doctor_names_the_direction_of_a_block_from_either_end_and_from_a_third_peer()
 
 #[test]
 #[ignore = "needs root"]
+fn doctor_asks_through_the_only_peer_that_reaches_a_member() {
+    let net = Net::new(5);
+    let agents = seeded_mesh(&net);
+    // As when the link between two hosts fails, and the first host has three peers.
+    net.partition(&[0, 1, 2], &[3], Direction::Both);
+    let diagnosis = Diagnosis::of(&agents[0]);
+    assert_eq!(diagnosis.check("stopped_peer")["status"], "ok", "{}", diagnosis.0);
+    diagnosis.assert_finds("blocked_link", "failed", &["no packets pass between host-10.77.0.4"]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn doctor_names_a_block_that_splits_two_peers() {
     let net = Net::new(2);
     let agents = seeded_mesh(&net);
