@@ -159,6 +159,7 @@ def mesh_size(output: str) -> str:
         "Peers under load": "peers",
         "Delivered without repair": "percent",
         "Packets per peer and batch": "batch_packets_per_peer_and_batch",
+        "Other packets/s": "other_packets_per_second",
         "Freshness horizon age p50, ms": "horizon_lag_p50_ms",
         "p99, ms": "horizon_lag_p99_ms",
     }
