@@ -100,6 +100,11 @@ class PublicationTest(unittest.TestCase):
         assert docs.publish("def") == ["source"]
         self.assert_unchanged()
 
+    def test_result_of_another_command_is_not_used(self) -> None:
+        docs.measure("abc", [*BENCHMARKS])
+        BENCHMARKS["python"] = Benchmark(PRINT_TABLE)
+        assert docs.publish("abc") == ["python"]
+
     def test_machines_are_not_mixed(self) -> None:
         docs.measure("abc", ["source"])
         self.machine.return_value = "another CPU"

@@ -52,14 +52,15 @@ SERVICE_SCENARIOS = (
 
 # Takes hours and does not depend on the hardware, so it runs only on request.
 CHURN = "churn"
-# In running order. Runs that a reader will compare are adjacent, because shared machines drift.
+# In running order, ending with those whose results do not depend on the hardware.
 BENCHMARKS = {
     "staleness": Benchmark(
         f"{LOCAL} staleness {JSON}", (REDIS,), builds=(f"{LOCAL} staleness --help > /dev/null",)
     ),
-    "invalidation": Benchmark(f"{LOCAL} --rate 0,10000,1000 --seconds 2 {JSON}", (NATS, REDIS)),
-    "broker-throughput": Benchmark(
-        f"{LOCAL} brokers --only throughput --rounds 5 {JSON}", (NATS, REDIS)
+    # The transports share their rounds, because a machine drifts by more than they differ.
+    "invalidation": Benchmark(
+        f"{LOCAL} --rate 0,10000,1000 --seconds 2 {SYSTEMS},weft,weft-redis,weft-nats {JSON}",
+        (NATS, REDIS),
     ),
     "hosts": Benchmark(
         f"{LOCAL} --network 250us --seconds 2 {SYSTEMS} {JSON}", (NATS, REDIS, "root")

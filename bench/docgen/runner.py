@@ -14,11 +14,12 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import IO
 
-from .catalog import DEFAULT_REMEDY, REMEDIES, SERVERS, Benchmark
+from .catalog import BENCHMARKS, DEFAULT_REMEDY, REMEDIES, SERVERS, Benchmark
 
 ROOT = Path(__file__).resolve().parents[2]
-# Git pathspecs of the files that can affect a measurement.
-SOURCES = [".", ":!docs", ":!*.md", ":!bench/docgen/tables.py", ":!bench/docgen/markdown.py"]
+# Git pathspecs of the files that can affect a measurement. This generator contributes only the
+# command, which each result records.
+SOURCES = [".", ":!docs", ":!*.md", ":!bench/docgen", ":!bench/*docs.py"]
 
 
 class BenchmarkError(Exception):
@@ -85,8 +86,10 @@ def directory_of(commit: str, name: str) -> Path:
 
 
 def load(commit: str, name: str) -> Run | None:
+    """Returns the saved result, unless the benchmark's command has changed since."""
     path = directory_of(commit, name) / "run.json"
-    return Run(**json.loads(path.read_text())) if path.exists() else None
+    run = Run(**json.loads(path.read_text())) if path.exists() else None
+    return run if run and run.command == BENCHMARKS[name].command else None
 
 
 def bash(script: str, commit: str, stdout: IO[str]) -> int:

@@ -13,6 +13,8 @@ TARGET_HEADINGS = ("Target", "At most", "Met")
 SYSTEMS = {
     "weft-sealed": "Weft, encrypted",
     "weft": "Weft",
+    "weft-redis": "Weft, encrypted, through Redis",
+    "weft-nats": "Weft, encrypted, through NATS",
     "weft-regions": "Weft, two regions",
     "nats": "NATS core",
     "nats-regions": "NATS core, two regions",
@@ -217,15 +219,6 @@ RENDERERS: dict[str, Callable[[str], str]] = {
     "redis": partial(comparison, "Redis", "redis"),
     "valkey": partial(comparison, "Valkey", "redis"),
     "strong": partial(comparison, "etcd", "baseline"),
-    "broker-throughput": json_table(
-        {
-            "Broker": "broker",
-            "Weft, records/s to all": "weft.records_per_second",
-            "Plain Pub/Sub, records/s": "plain.records_per_second",
-            "Weft, bytes per record and receiver": "weft.wire_bytes_per_record",
-            "Plain Pub/Sub, bytes": "plain.wire_bytes_per_record",
-        }
-    ),
     "idle": json_table(
         {"Peers": "peers", "Bytes/s": "bytes_per_second", "% of a core": "cpu_percent"}
     ),
