@@ -10,7 +10,7 @@ from ._table import warn_once
 
 MISSING: Any = object()
 
-_READERS = ("__next__", "__anext__", "fetchone")
+_READERS = ("__next__", "__anext__", "fetchall")
 PLAIN_TYPES = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
 
 
@@ -52,7 +52,7 @@ def encode(key: str, value: object, *, copies: bool) -> object:
 def _may_restart(value: object) -> bool:
     """Returns whether `__iter__` does more than return the iterator, which is not a cursor."""
     code = getattr(getattr(type(value), "__iter__", None), "__code__", None)
-    return bool(code and code.co_names) and not hasattr(value, "fetchone")
+    return bool(code and code.co_names) and not hasattr(value, "fetchall")
 
 
 def _is_single_use(value: object) -> bool:
