@@ -105,7 +105,19 @@ def measure(commit: str, names: Sequence[str]) -> list[str]:
 def parse_names(text: str) -> list[str]:
     names = text.split(",")
     if unknown := [name for name in names if name not in BENCHMARKS]:
-        raise argparse.ArgumentTypeError(f"unknown benchmark {unknown[0]!r}; --help lists them")
+        raise argparse.ArgumentTypeError(
+            f"no published benchmark is named {unknown[0]!r}; --help lists them, and "
+            "docs/benchmarks.md has the commands of the others"
+        )
+    return names
+
+
+def parse_skips(text: str) -> list[str]:
+    """Accepts unknown names, because version 0.1.1 had more benchmarks to skip."""
+    names = text.split(",")
+    for name in names:
+        if name not in BENCHMARKS:
+            say(f"--skip has no effect on {name!r}, which is not run")
     return names
 
 
@@ -116,7 +128,7 @@ def parse_arguments() -> argparse.Namespace:
         epilog=f"Benchmarks, in running order: {', '.join(BENCHMARKS)}.",
     )
     parser.add_argument("--only", type=parse_names, metavar="A,B", help="run only these benchmarks")
-    parser.add_argument("--skip", type=parse_names, default=[], metavar="A,B", help="omit these")
+    parser.add_argument("--skip", type=parse_skips, default=[], metavar="A,B", help="omit these")
     parser.add_argument("--traces", type=Path, metavar="DIR", help="access traces for hit-ratio")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--again", action="store_true", help="measure even if a result is saved")

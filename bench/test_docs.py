@@ -46,6 +46,11 @@ class GeneratorTest(unittest.TestCase):
         assert figures
         assert all(figure in page["invalidation"] + page["hosts"] for figure in figures)
 
+    def test_skipping_a_benchmark_without_figures_only_warns(self) -> None:
+        with patch("sys.argv", ["docs", "--skip", "build,churn"]), patch.object(docs, "say") as say:
+            assert "churn" in docs.parse_arguments().skip
+        say.assert_called_once_with("--skip has no effect on 'build', which is not run")
+
     def test_printed_targets_are_omitted(self) -> None:
         printed = markdown.table(["a", "b", "Target for b", "Met"], [["x", 2, "at most 1", False]])
         text = tables.printed_markdown(f"starting\n{printed}\n\nPackets: 3 (at most 2)\n")
