@@ -62,6 +62,7 @@ codes! {
     REDIS_NO_VOTERS = "redis_no_voters",
     REDIS_STALE = "redis_stale",
     REDIS_STREAM_CONFLICT = "redis_stream_conflict",
+    REDIS_UNPACKED = "redis_unpacked",
     REGIONS_MISMATCH = "regions_mismatch",
     REPLICA_CONTEXT_FULL = "replica_context_full",
     REPLICA_COPYING = "replica_copying",

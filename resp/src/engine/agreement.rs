@@ -157,6 +157,9 @@ impl Engine {
                 _ => Packing::New,
             }
         };
+        let is_outnumbered = self.election.uncertainty() == MINORITY_WAIT;
+        let packs_new = self.keyspace.packing == Packing::New;
+        self.keyspace.set_awaits_majority(is_outnumbered && packs_new && !spans_regions);
         // Logged too, because no agent reports the finding once a rollback is complete.
         let stuck = self.format_finding().filter(|it| it.severity == Severity::Critical);
         let was_stuck = std::mem::replace(&mut self.agreement.cannot_unpack, stuck.is_some());

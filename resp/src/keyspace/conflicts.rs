@@ -1,4 +1,5 @@
-//! Reports the elements that were lost in a conflict between two leaders.
+//! Reports the elements that were lost in a conflict between two leaders, and the memory that it
+//! costs to prepare for one.
 
 use weft::status::code;
 use weft::text::excerpt;
@@ -6,6 +7,7 @@ use weft::{Finding, Severity};
 
 use super::Keyspace;
 use super::collection::StreamId;
+use super::database::Database;
 
 /// How long the finding outlasts the latest loss, which the log keeps for longer.
 const REPORTED_MS: u64 = 60 * 60 * 1_000;
@@ -19,13 +21,44 @@ pub(super) struct Conflicts {
     stream: Option<(Finding, u64)>,
     lone_start: Option<(Finding, u64)>,
     next_log_at: u64,
+    /// Whether half or more of the agents are missing, and their return would allow packing.
+    awaits_majority: bool,
+    /// The finding for edits that have filled the memory since then.
+    unpacked: Option<Finding>,
 }
 
 impl Keyspace {
     /// Returns the findings for recent losses.
     pub(crate) fn conflicts(&self) -> impl Iterator<Item = Finding> {
         let all = self.conflicts.stream.iter().chain(&self.conflicts.lone_start);
-        all.filter(|&&(_, until)| self.now < until).map(|(finding, _)| finding.clone())
+        let recent = all.filter(|&&(_, until)| self.now < until).map(|(finding, _)| finding);
+        recent.chain(&self.conflicts.unpacked).cloned()
+    }
+
+    /// Sets whether only the absence of a majority keeps edited collections from being packed.
+    pub(crate) fn set_awaits_majority(&mut self, awaits_majority: bool) {
+        self.conflicts.awaits_majority = awaits_majority;
+        self.conflicts.unpacked.take_if(|_| !awaits_majority);
+    }
+
+    /// Notes that the memory is full, and that nothing more can be packed.
+    pub(super) fn report_unpacked(&mut self) {
+        let has_edits = |it: &Database| it.loose.last().is_some_and(|&(has_base, _)| has_base);
+        if self.conflicts.awaits_majority
+            && self.conflicts.unpacked.is_none()
+            && self.databases.iter().any(has_edits)
+        {
+            let finding = Finding::new(
+                code::REDIS_UNPACKED,
+                Severity::Warning,
+                "Redis keys are evicted, or writes get -OOM, sooner than usual: edits of small \
+                 collections take extra memory while half or more of the agents are missing",
+                "restart the missing agents under their names, or make room with `CONFIG SET \
+                 maxmemory`; run three agents, so that one crash leaves a majority",
+            );
+            tracing::warn!("{finding}");
+            self.conflicts.unpacked = Some(finding);
+        }
     }
 
     /// Notes that this agent may have lost other agents' changes while it was alone.

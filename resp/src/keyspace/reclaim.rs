@@ -57,6 +57,7 @@ impl Keyspace {
             if self.pack_next() {
                 continue;
             }
+            self.report_unpacked();
             let Some((db, key)) = self.eviction_candidate(policy) else { return false };
             self.touched.has_evictions = true;
             if self.remove_from(db, &key) {

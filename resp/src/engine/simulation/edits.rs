@@ -137,6 +137,35 @@ fn removals_that_cannot_be_packed_obey_the_memory_limit() {
     assert_eq!(remove_fields(&mut cluster, agent), 0);
 }
 
+#[test]
+fn edits_that_fill_the_memory_are_reported_until_a_majority_is_back() {
+    for eviction in [Eviction::AllKeysLru, Eviction::NoEviction] {
+        let (mut cluster, agent) = alone_with_hashes(eviction, false);
+        assert!(!cluster.reports(agent, "redis_unpacked"));
+        for field in 0..3 {
+            on_hashes(&mut cluster, agent, &format!("HINCRBY $ field{field} 1"));
+        }
+        assert!(cluster.reports(agent, "redis_unpacked"), "{eviction}");
+        cluster.start(2);
+        cluster.start(3);
+        cluster.run_for(seconds(15));
+        assert!(!cluster.reports(agent, "redis_unpacked"));
+    }
+}
+
+#[test]
+fn eviction_that_packing_would_not_avoid_is_not_reported() {
+    for restarts in [false, true] {
+        let (mut cluster, agent) = alone_with_hashes(Eviction::AllKeysLru, restarts);
+        if restarts {
+            on_hashes(&mut cluster, agent, "HINCRBY $ field0 1");
+        }
+        on_hashes(&mut cluster, agent, "SETRANGE text:$ 1000 x");
+        assert!(cluster.call(agent, "DBSIZE") != Integer(200));
+        assert!(!cluster.reports(agent, "redis_unpacked"));
+    }
+}
+
 fn two_agents_with_a_long_list(bug: Option<Bug>) -> (Cluster, [PeerAt; 2]) {
     let (mut cluster, agents) = two_agents(Settings { bug, ..Settings::default() });
     cluster.pipeline(agents[0], &[&format!("RPUSH k{} last", " x".repeat(8_300)), "WAIT 1 0"]);
