@@ -258,9 +258,9 @@ def test_lazy_query_set_is_reported(cache, caplog):
     assert "has not been evaluated" in caplog.text
 
 
-def test_cursor_is_refused(cache):
-    with pytest.raises(TypeError, match="only once"):
-        cache.get_or_load(1, connection.cursor)
+def test_cursor_is_not_cached(cache, caplog):
+    assert cache.get_or_load(1, connection.cursor) is not cache.get_or_load(1, connection.cursor)
+    assert "is not cached" in caplog.text
 
 
 def test_bad_arguments_raise_inside_the_transaction(cache, name):

@@ -56,9 +56,76 @@ def test_wrapper_that_supplies_an_argument_keeps_users_apart(cache):
         assert cache.get("7:1") is None
 
 
-def test_wrapper_that_supplies_a_field_of_the_key_is_refused(cache):
-    with pytest.raises(ValueError, match=r"`session` is not one of the parameters \(user_id, page"):
-        cache.cached(key="{session}:{user_id}")(with_session(orders))
+def test_wrapper_that_supplies_a_field_of_the_key_prevents_caching(cache, caplog):
+    cached = cache.cached(key="{session}:{user_id}")(with_session(orders))
+    assert [cached(7, 2), cached(7), cache.stats().fills] == [[7, 2], [7, 1], 0]
+    assert caplog.text.count("`session` is not one of the parameters (user_id, page)") == 1
+    # A worker of 0.1.1 has the result of the first call under this key.
+    cache.get_or_load("7:2", list)
+    cached.invalidate(7, 2)
+    assert cache.get("7:2") is None
+    with pytest.raises(ValueError, match=r"`user` is not one of the parameters \(user_id, page"):
+        cache.cached(key="{user}")(with_session(orders))
+
+
+def swapped(function):
+    return functools.wraps(function)(lambda b, a: function(a, b))
+
+
+# Each key is what version 0.1.1 gave the call.
+@pytest.mark.parametrize(
+    ("function", "args", "kwargs", "key"),
+    [
+        (with_session(lambda session, pk=None: [pk]), (42,), {}, "42:\\N"),
+        (with_session(lambda session=None, pk=None: [pk]), (), {"pk": 42}, "\\N:42"),
+        (with_session(orders), ("a:b", 2), {}, "a\\:b:2:1"),
+        (with_session(lambda session, a, b=1, c=20: [a]), (7, 2), {}, "7:2:1:20"),
+        (with_session(lambda session, a, b=1, c=20: [a]), (7, 2), {"c": 3}, "7:2:1:3"),
+        (with_session(lambda session, a, b=1, c=20: [a]), (7, 2, 3), {}, "7:2:3:20"),
+        (with_session(lambda session, a=1, *, b: [a]), (7,), {"b": 2}, "7:1:2"),
+        (swapped(lambda a, b: [a]), (), {"a": 1, "b": 2}, "1:2"),
+        (swapped(lambda a, b: [a]), (2, 1), {}, "2:1"),
+    ],
+)
+def test_wrapper_that_moves_arguments_keeps_the_released_default_key(
+    cache, function, args, kwargs, key
+):
+    cached = cache.cached(function)
+    assert cached(*args, **kwargs) is cached(*args, **kwargs) is cache.get(key)
+    assert cached.key(*args, **kwargs) == key
+    cached.invalidate(*args, **kwargs)
+    assert cache.get(key) is None
+
+
+def test_released_default_key_is_invalidated_for_every_form_of_the_call(cache, caplog):
+    cached = cache.cached(with_session(lambda session, a, b=1, c=20: [a, b, c]))
+    assert "one key for each number of positional arguments" in caplog.text
+    assert [cached(7, 2), cached(7, 2, 1), cached(7)] == [[7, 2, 20], [7, 2, 1], [7, 1, 20]]
+    calls = [lambda: cached(7, 2), lambda: cached(7, 2, 20), lambda: cached(b=2, a=7)]
+    for invalidate in (
+        lambda: cached.invalidate(7, 2),
+        lambda: cached.invalidate(a=7, b=2),
+        lambda: cached.invalidate(7, 2, 20),
+    ):
+        results = [call() for call in calls]
+        invalidate()
+        assert not any(call() is result for call, result in zip(calls, results, strict=True))
+
+
+def test_released_default_key_is_invalidated_by_the_parameters_of_the_function(cache):
+    cached = cache.cached(with_session(lambda session, pk=None: [pk]))
+    for args, kwargs in [((42, None), {}), ((), {"session": 42})]:
+        first = cached(42)
+        cached.invalidate(*args, **kwargs)
+        assert cached(42) is not first
+    cached.invalidate(session=object(), pk=42)
+    assert cache.stats().entries == 0
+
+
+def test_default_key_omits_a_supplied_argument_where_no_release_had_a_key(new_cache):
+    for function in (lambda session, pk: [pk], lambda session, pk=Ellipsis: [pk]):
+        cache = new_cache()
+        assert cache.cached(with_session(function))(42) is cache.get(42)
 
 
 def test_wrapper_of_unknown_effect_warns_and_caches_only_clear_calls(cache, caplog):
@@ -202,15 +269,16 @@ def test_sync_to_async_function_is_awaited(cache):
     assert asyncio.run(cached("a", 7)) is asyncio.run(cached("b", 7)) is cache.get(7)
 
 
-def test_iterator_is_refused(cache):
+def test_iterator_is_returned_without_being_cached(cache, caplog):
     class Stream:
         async def __anext__(self):
             raise StopAsyncIteration
 
     with contextlib.closing(sqlite3.connect(":memory:")) as db:
         for value in (db.execute("SELECT 1"), reversed([1]), enumerate("a"), iter({}), Stream()):
-            with pytest.raises(TypeError, match="only once"):
-                cache.get_or_load("key", lambda value=value: value)
+            assert cache.get_or_load("key", lambda value=value: value) is value
+            assert f"a {type(value).__name__} is not cached" in caplog.text
+    assert cache.stats().fills == 0
 
 
 def test_iterator_that_callers_do_not_use_up_still_works(cache, new_cache, caplog):
@@ -254,8 +322,8 @@ def test_reusable_object_that_resembles_an_iterator_is_cached(cache):
     for key, value in enumerate([Pool(), Proxy({}), itertools.repeat(1)]):
         assert cache.get_or_load(key, lambda value=value: value) is cache.get(key) is value
     for value in (Proxy(reversed([1])), itertools.repeat(1, 2)):
-        with pytest.raises(TypeError, match="only once"):
-            cache.get_or_load("key", lambda value=value: value)
+        assert cache.get_or_load("key", lambda value=value: value) is value
+        assert cache.get("key") is None
 
 
 def test_calls_that_keep_replacing_each_other_are_reported(cache, caplog):

@@ -349,9 +349,14 @@ def test_async_commit_waits_for_a_peer_without_blocking_the_loop(
     assert "not confirmed" not in caplog.text
 
 
-def test_results_and_other_arguments_are_refused(cache, engine):
-    with Session(engine) as session, pytest.raises(TypeError, match="only once"):
-        cache.get_or_load(1, lambda: session.scalars(select(User)))
+def test_result_is_not_cached(cache, engine, caplog):
+    with Session(engine) as session:
+        for _ in range(2):
+            assert cache.get_or_load(1, lambda: session.scalars(select(User))).all()
+    assert "a ScalarResult is not cached" in caplog.text
+
+
+def test_other_arguments_are_refused(cache, engine):
     for other in (engine, NonCallableMock(spec=Session)):
         with pytest.raises(TypeError, match="expected an SQLAlchemy session"):
             invalidate_on_commit(other, cache, 1)

@@ -223,7 +223,7 @@ def change_of(
             return Change(target._table, tag=tag_text(kwargs["tag"]))
         raise TypeError(f"give either keys or tag=... to invalidate in {target!r}")
     if isinstance(getattr(target, "__func__", target), Cached):
-        return target._change(target.key(*args, **kwargs))
+        return target._change(*args, **kwargs)
     raise TypeError(f"expected a cached function or a Cache, not {target!r}")
 
 

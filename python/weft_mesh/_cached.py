@@ -11,6 +11,7 @@ from . import _native, _orm, _signatures, _templates, _transactions
 from ._blocks import Block
 from ._keys import TAGS_MAX, Key, check_key
 from ._loads import Miss
+from ._moved_keys import MovedKeys
 from ._nesting import Producer
 from ._table import Change, Table, sequence, warn_once
 from ._templates import Template
@@ -24,7 +25,7 @@ KeyFunction = Callable[..., Key]
 
 # With these, `inspect.iscoroutinefunction` and the frameworks that use it see the function's kind.
 _FUNCTION_ATTRIBUTES = ("__code__", "__defaults__", "__kwdefaults__", "__globals__", "__closure__")
-_KEY_METHODS = ("key", "invalidate", "invalidate_async", "changing")
+_KEY_METHODS = ("key", "invalidate", "invalidate_async", "changing", "_change")
 # Whether `classmethod` lets the object below it bind itself.
 _CLASSMETHOD_BINDS = sys.version_info < (3, 13)
 
@@ -46,7 +47,10 @@ class Cached(_native.Function, Generic[P, R]):
     _signature: _signatures.Signature
     _key: Template
     _key_function: KeyFunction | None
+    _moved: MovedKeys | None
     _tags: list[Template]
+    # Why no call can be cached, if so.
+    _obstacle: str | None
     # The parameters that identify a result. With a key function, these are the tags'.
     _used: list[str]
     # The parameter that a method's key takes from the instance, if any.
@@ -70,16 +74,32 @@ class Cached(_native.Function, Generic[P, R]):
         # A wrapper can have options of its own, which a given key is free to omit.
         if key is not None and signature.is_wrapped:
             signature.ignores_other_keywords = True
+        own, moved = _signatures.of_innermost(function), None
+        texts = [key, *tags] if isinstance(key, str) else tags
+        if obstacle := _templates.supplied_field(texts, signature, own):
+            # Invalidations then have the keys of 0.1.1, whose workers do cache these calls.
+            signature = own
         tag_templates = [Template("tag", tag, signature) for tag in tags]
         if callable(key):
             template = Template("key", "{key}", _signatures.of(lambda key: None))
             used = {parameter for tag in tag_templates for parameter in tag.parameters}
+        elif key is None and (candidate := MovedKeys(signature, own)).is_needed():
+            template = Template("key", _templates.of_all_parameters(own), own)
+            used, moved = set(signature.parameters), candidate
+            _claim(table, template, name, function)
+            if len(moved.counts) > 1:
+                warn_once(
+                    f"{name} has one key for each number of positional arguments, because of a "
+                    "decorator below `cached`; use its `invalidate`, which removes them all, or "
+                    "give `cached` a key template"
+                )
         else:
             text = _templates.of_all_parameters(signature) if key is None else key
             used = (template := Template("key", text, signature)).parameters
             _claim(table, template, name, function)
         knows_values = signature.knows_defaults or used.isdisjoint(signature.defaults)
-        is_native = signature.knows_positions and knows_values and not callable(key)
+        is_indirect = callable(key) or moved or obstacle
+        is_native = signature.knows_positions and knows_values and not is_indirect
         native, is_async = template.native if is_native else None, _signatures.is_async(function)
         self = super().__new__(cls, table.store, native, signature, next(sequence), is_async)
         functools.update_wrapper(
@@ -87,6 +107,7 @@ class Cached(_native.Function, Generic[P, R]):
         )
         self._table, self._ttl, self._is_async, self._signature = table, ttl, is_async, signature
         self._key, self._tags = template, tag_templates
+        self._moved, self._obstacle = moved, obstacle
         self._key_function = key if callable(key) else None
         self._used = [it for it in signature.parameters if it in used]
         first = next(iter(signature.parameters), None)
@@ -117,32 +138,19 @@ class Cached(_native.Function, Generic[P, R]):
 
     def key(self, /, *args: object, **kwargs: object) -> str:
         """Returns the key for these arguments, as Rust peers and `weft invalidate` spell it."""
-        if self._key_function:
-            return check_key(
-                self._key.native.format({"key": self._key_function(*args, **kwargs)})[0]
-            )
-        if len(args) > len(self._used):
-            raise TypeError(
-                f"the key of {self!r} uses only ({', '.join(self._used)}), but {len(args)} "
-                "arguments were given"
-            )
-        named = dict(zip(self._used, args, strict=False))
-        for name in kwargs:
-            if name in named or name not in self._signature.names:
-                raise TypeError(f"unexpected argument {name!r} for the key of {self!r}")
-        return check_key(self._key.native.format(named | kwargs)[0])
+        return self._keys(args, kwargs)[0]
 
     def invalidate(self, /, *args: object, **kwargs: object) -> None:
         """Removes the result for these arguments in every process. See `Cache.invalidate`."""
-        _transactions.invalidate(self._change(self.key(*args, **kwargs)))
+        _transactions.invalidate(self._change(*args, **kwargs))
 
     async def invalidate_async(self, /, *args: object, **kwargs: object) -> None:
         """Like `invalidate`, without blocking the event loop."""
-        await _transactions.invalidate_async(self._change(self.key(*args, **kwargs)))
+        await _transactions.invalidate_async(self._change(*args, **kwargs))
 
     def changing(self, /, *args: object, **kwargs: object) -> Block:
         """Invalidates the result for these arguments around a block. See `Cache.changing`."""
-        return Block(self._change(self.key(*args, **kwargs)))
+        return Block(self._change(*args, **kwargs))
 
     def __set_name__(self, owner: type, _name: str) -> None:
         self._awaits_class, self._producer.roots = False, (self.__wrapped__, owner)
@@ -153,8 +161,35 @@ class Cached(_native.Function, Generic[P, R]):
     def __reduce__(self) -> str:
         return self.__qualname__
 
-    def _change(self, key: str) -> Change:
-        return Change(self._table, [key], producer=self._producer)
+    def _change(self, /, *args: object, **kwargs: object) -> Change:
+        return Change(self._table, self._keys(args, kwargs), producer=self._producer)
+
+    def _keys(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
+        """Returns the keys for the arguments of `invalidate`. Only moved arguments have several."""
+        keys = self._moved.released(self._key, args, kwargs) if self._moved else []
+        try:
+            forms = [named := self._name_key_arguments(args, kwargs)]
+            if self._moved:
+                forms = [self._moved.fields(named, count) for count in self._moved.counts]
+            keys += [self._key.native.format(fields)[0] for fields in forms]
+        except TypeError:
+            if not keys:
+                raise
+        return [check_key(key) for key in dict.fromkeys(keys)]
+
+    def _name_key_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+        if self._key_function:
+            return {"key": self._key_function(*args, **kwargs)}
+        if len(args) > len(self._used):
+            raise TypeError(
+                f"the key of {self!r} uses only ({', '.join(self._used)}), but {len(args)} "
+                "arguments were given"
+            )
+        named = dict(zip(self._used, args, strict=False))
+        for name in kwargs:
+            if name in named or name not in self._signature.names:
+                raise TypeError(f"unexpected argument {name!r} for the key of {self!r}")
+        return named | kwargs
 
     def _load(
         self,
@@ -193,7 +228,7 @@ class Cached(_native.Function, Generic[P, R]):
         """Returns the key and owner of a call, or None if they could be another call's."""
         needs_names = self._used or not self._key_function
         named = self._signature.bind(args, kwargs, self._used) if needs_names else {}
-        if named is None:
+        if named is None or self._obstacle:
             return None
         if self._key_function:
             named = {"key": self._key_function(*args, **kwargs)}
@@ -202,6 +237,10 @@ class Cached(_native.Function, Generic[P, R]):
             omitted = [name for name in self._used if name not in named]
             count = None if self._signature.knows_positions else len(args)
             owner ^= hash(f"{count} {omitted}") % 2**64
+        if self._moved:
+            # A call with another number of arguments can have the same key.
+            count = len(args) if len(args) in self._moved.counts else self._moved.counts[0]
+            named, owner = self._moved.fields(named, count), owner ^ hash(f"moved {count}") % 2**64
         key, variant = self._key.native.format(named)
         return key, owner ^ variant
 
@@ -209,7 +248,9 @@ class Cached(_native.Function, Generic[P, R]):
         # Unless a wrapper accepts the arguments, this raises the function's own TypeError.
         result = self.__wrapped__(*args, **kwargs)
         warn_once(
-            f"some calls of {self!r} are not cached, because a decorator below `cached` may "
+            f"{self!r} is not cached: {self._obstacle}"
+            if self._obstacle
+            else f"some calls of {self!r} are not cached, because a decorator below `cached` may "
             "change their arguments; pass the function's own parameters by name, or give `cached` "
             "a key function"
         )

@@ -103,6 +103,11 @@ def of(function: Any) -> Signature:
     return _of_wrapper(function, wrapped, inner) if is_function else _unknown(inner)
 
 
+def of_innermost(function: Any) -> Signature:
+    """Returns the function's own signature, whatever its wrappers do."""
+    return Signature(_declared(function))
+
+
 def without_options(function: Any) -> Signature:
     """Omits the wrappers' own optional parameters, so that they do not change the default key."""
     signature, declared = of(function), {it.name for it in _declared(function)}

@@ -1,6 +1,5 @@
 """Decides whether and how a result can be stored."""
 
-import io
 import itertools
 import operator
 import types
@@ -10,6 +9,8 @@ from ._table import warn_once
 
 MISSING: Any = object()
 
+# No release has cached these. Other iterators only cause a warning, because 0.1.1 accepted them.
+_REFUSED = (types.GeneratorType, types.AsyncGeneratorType, types.CoroutineType, map, filter, zip)
 _READERS = ("__next__", "__anext__", "fetchall")
 PLAIN_TYPES = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
 
@@ -33,26 +34,19 @@ def encode(key: str, value: object, *, copies: bool) -> object:
                 "first reader's transaction sees; return `list(queryset)`"
             )
         return value
-    # Programs can depend on these kinds, which callers need not use up.
     kind = type(value).__name__
-    if isinstance(value, io.IOBase) or _may_restart(value):
-        warn_once(f"a {kind} is not cached, as callers would share its position; return its data")
-        return MISSING
     if isinstance(value, itertools.count | itertools.cycle) and not copies:
         warn_once(f"the callers of a cached function share one position in its {kind} iterator")
         return value
+    if not isinstance(value, _REFUSED):
+        warn_once(f"a {kind} is not cached, as callers would share its position; return its data")
+        return MISSING
     if isinstance(value, types.CoroutineType):
         value.close()
     raise TypeError(
         f"cannot cache the {kind} for the key {key[:80]!r}, because it can be used only once; "
         "return a list, or await it in an `async def` loader or wrapper"
     )
-
-
-def _may_restart(value: object) -> bool:
-    """Returns whether `__iter__` does more than return the iterator, which is not a cursor."""
-    code = getattr(getattr(type(value), "__iter__", None), "__code__", None)
-    return bool(code and code.co_names) and not hasattr(value, "fetchall")
 
 
 def _is_single_use(value: object) -> bool:

@@ -1,0 +1,58 @@
+"""Default keys of a function whose wrapper inserts or reorders positional arguments.
+
+Version 0.1.1 matched the caller's arguments with the function's own parameters, so the key of
+`user(42)` was `42:\\N` for `def user(session, id=None)`. Workers of both versions must invalidate
+each other's entries, so a call that had such a key keeps it. Its text depends on how many arguments
+are passed by position.
+"""
+
+from typing import Any
+
+from ._keys import has_key_type
+from ._signatures import Signature
+from ._templates import Template
+
+
+class MovedKeys:
+    """Maps the arguments that `callers` pass to the parameters that the function has `declared`."""
+
+    def __init__(self, callers: Signature, declared: Signature) -> None:
+        self._callers, self._declared = callers, declared
+        # The numbers of positional arguments with which a call had a key, highest first.
+        self.counts = list(filter(self._had_key, range(len(callers.positional), -1, -1)))
+
+    def is_needed(self) -> bool:
+        """Returns whether arguments move, and version 0.1.1 had keys for them all the same."""
+        is_moved = list(self._callers.parameters) != list(self._declared.parameters)
+        return is_moved and len(self._callers.positional) in self.counts
+
+    def fields(self, named: dict[str, Any], count: int) -> dict[str, Any]:
+        """Returns the fields of the key for one of the `counts`."""
+        values = self._callers.defaults | named
+        for name in self._callers.parameters:
+            if name not in values:
+                raise TypeError(f"missing required argument: {name!r}")
+        return dict(zip(self._names(count), map(values.get, self._callers.parameters), strict=True))
+
+    def released(self, key: Template, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
+        """Returns the key that `invalidate` of version 0.1.1 made of these arguments, if any."""
+        named = dict(zip(self._declared.parameters, args, strict=False))
+        others = self._declared.parameters.keys() - named.keys()
+        if len(args) > len(named) or not others.issuperset(kwargs):
+            return []
+        try:
+            return [key.native.format(named | kwargs)[0]]
+        except TypeError:
+            return []
+
+    def _names(self, count: int) -> list[str]:
+        return self._declared.positional[:count] + list(self._callers.parameters)[count:]
+
+    def _had_key(self, count: int) -> bool:
+        names, defaults = set(self._names(count)), self._declared.defaults
+        unfilled = self._declared.parameters.keys() - names
+        return (
+            len(names) == len(self._callers.parameters)
+            and names.issubset(self._declared.parameters)
+            and all(name in defaults and has_key_type(defaults[name]) for name in unfilled)
+        )
