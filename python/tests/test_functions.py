@@ -9,6 +9,7 @@ import io
 import itertools
 import sqlite3
 import sys
+import tempfile
 from datetime import timedelta
 from unittest import mock
 
@@ -59,7 +60,7 @@ def test_wrapper_that_supplies_an_argument_keeps_users_apart(cache):
 def test_wrapper_that_supplies_a_field_of_the_key_prevents_caching(cache, caplog):
     cached = cache.cached(key="{session}:{user_id}")(with_session(orders))
     assert [cached(7, 2), cached(7), cache.stats().fills] == [[7, 2], [7, 1], 0]
-    assert caplog.text.count("`session` is not one of the parameters (user_id, page)") == 1
+    assert caplog.text.count("supplies a parameter that a template names") == 1
     # A worker of 0.1.1 has the result of the first call under this key.
     cache.get_or_load("7:2", list)
     cached.invalidate(7, 2)
@@ -120,6 +121,44 @@ def test_released_default_key_is_invalidated_by_the_parameters_of_the_function(c
         assert cached(42) is not first
     cached.invalidate(session=object(), pk=42)
     assert cache.stats().entries == 0
+
+
+def with_request(function):
+    return functools.wraps(function)(lambda request, *args: function(*args))
+
+
+@pytest.mark.parametrize(
+    ("function", "template", "args", "key_args", "key"),
+    [
+        (with_request(lambda page=1: [page]), None, ("r",), ("r",), "r"),
+        (with_request(lambda: [1]), None, (object(),), (), ""),
+        (swapped(lambda a, b: [a]), "{a}:{b}", (2, 1), (2, 1), "2:1"),
+    ],
+)
+def test_released_key_that_cannot_be_kept_is_only_invalidated(
+    cache, caplog, function, template, args, key_args, key
+):
+    cached = cache.cached(key=template)(function)
+    assert (cached(*args), cache.stats().fills) == ([1], 0)
+    assert "is not cached: a decorator below `cached`" in caplog.text
+    cache.get_or_load(key, list)
+    cached.invalidate(*key_args)
+    assert cache.get(key) is None
+
+
+def test_wrapper_that_takes_an_argument_is_cached_where_no_release_had_a_key(cache):
+    by_default = cache.cached(with_request(lambda pk: [pk]))
+    by_template = cache.cached(key="page {page}")(with_request(lambda page=1: [page]))
+    assert by_default("r", 42) is cache.get("r:42")
+    assert by_template(object(), 2) is cache.get("page 2")
+
+
+def test_wrapper_of_unknown_effect_keeps_the_tags_of_shifted_arguments(cache):
+    cached = cache.cached(tags=["user:{pk}"])(with_hidden_session(lambda session, pk=None: [pk]))
+    first, other = cached(1), cached(2)
+    assert cached(1) is first
+    cache.invalidate_tag("user:1")
+    assert (cached(1) is first, cached(2) is other) == (False, True)
 
 
 def test_default_key_omits_a_supplied_argument_where_no_release_had_a_key(new_cache):
@@ -299,6 +338,12 @@ def test_iterator_that_callers_do_not_use_up_still_works(cache, new_cache, caplo
     assert twice(cache, "cycle", lambda: itertools.cycle("ab"), next) == ["a", "b"]
     assert twice(cache, "pages", Pages, list) == [[1], [1]]
     assert len(caplog.records) == 3
+
+
+def test_temporary_file_stays_cached_with_a_warning(cache, caplog):
+    with cache.get_or_load(1, tempfile.NamedTemporaryFile) as file:
+        assert cache.get(1) is file
+    assert "share one position" in caplog.text
 
 
 def test_reusable_object_that_resembles_an_iterator_is_cached(cache):

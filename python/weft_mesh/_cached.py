@@ -1,5 +1,6 @@
 """A decorated function. Its hits are served by the native base class."""
 
+import contextlib
 import functools
 import inspect
 import sys
@@ -7,7 +8,7 @@ import types
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
-from . import _native, _orm, _signatures, _templates, _transactions
+from . import _moved_keys, _native, _orm, _signatures, _templates, _transactions
 from ._blocks import Block
 from ._keys import TAGS_MAX, Key, check_key
 from ._loads import Miss
@@ -75,8 +76,7 @@ class Cached(_native.Function, Generic[P, R]):
         if key is not None and signature.is_wrapped:
             signature.ignores_other_keywords = True
         own, moved = _signatures.of_innermost(function), None
-        texts = [key, *tags] if isinstance(key, str) else tags
-        if obstacle := _templates.supplied_field(texts, signature, own):
+        if obstacle := _moved_keys.obstacle(key, tags, signature, own):
             # Invalidations then have the keys of 0.1.1, whose workers do cache these calls.
             signature = own
         tag_templates = [Template("tag", tag, signature) for tag in tags]
@@ -261,6 +261,11 @@ class Cached(_native.Function, Generic[P, R]):
         self._key.has_marked_value = "\\" in key and ")" in key
         spellings = [template.tags(named) for template in self._tags]
         tags = list(dict.fromkeys([it[0] for it in spellings] + [it[-1] for it in spellings]))
+        for shifted in self._signature.shifts(args, kwargs) if self._tags else ():
+            for template in self._tags:
+                # The values may not suit these parameters, which the wrapper then does not shift.
+                with contextlib.suppress(Exception):
+                    tags += [it for it in template.tags(shifted) if it not in tags]
         if len(tags) > TAGS_MAX:
             warn_once(
                 f"{self!r} has too many tags to match those that an f-string spells differently; "

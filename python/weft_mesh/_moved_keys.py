@@ -1,11 +1,12 @@
-"""Default keys of a function whose wrapper inserts or reorders positional arguments.
+"""The keys of a function whose wrapper inserts, removes or reorders positional arguments.
 
 Version 0.1.1 matched the caller's arguments with the function's own parameters, so the key of
 `user(42)` was `42:\\N` for `def user(session, id=None)`. Workers of both versions must invalidate
 each other's entries, so a call that had such a key keeps it. Its text depends on how many arguments
-are passed by position.
+are passed by position. Where no invalidation by name could find that key, nothing is cached.
 """
 
+from collections.abc import Sequence
 from typing import Any
 
 from ._keys import has_key_type
@@ -56,3 +57,33 @@ class MovedKeys:
             and names.issubset(self._declared.parameters)
             and all(name in defaults and has_key_type(defaults[name]) for name in unfilled)
         )
+
+
+def obstacle(
+    key: object, tags: Sequence[str], callers: Signature, declared: Signature
+) -> str | None:
+    """Returns why no call can be cached, if so, for a function that version 0.1.1 did cache."""
+    texts = [key, *tags] if isinstance(key, str) else tags
+    ours, theirs = callers.positional, declared.positional
+    is_reordered = [it for it in ours if it in theirs] != [it for it in theirs if it in ours]
+    if not callers.is_wrapped or callable(key) or not _fits(texts, declared):
+        return None
+    if not _fits(texts, callers):
+        effect = "supplies a parameter that a template names"
+    # The key lost the last argument, unless callers could omit that.
+    elif key is None and len(ours) > len(theirs) and declared.defaults.keys() >= {*theirs[-1:]}:
+        effect = "takes an argument of its own"
+    elif key is not None and is_reordered:
+        effect = "reorders its arguments"
+    else:
+        return None
+    return f"a decorator below `cached` {effect}; put that decorator above `cached`"
+
+
+def _fits(texts: Sequence[str], signature: Signature) -> bool:
+    try:
+        for text in texts:
+            Template("key", text, signature)
+    except (TypeError, ValueError):
+        return False
+    return True

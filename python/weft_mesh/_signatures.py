@@ -3,7 +3,7 @@
 import functools
 import inspect
 import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from inspect import Parameter
 from types import FunctionType
 from typing import Any
@@ -64,6 +64,17 @@ class Signature:
             elif limit >= 0 or not (self.ignores_other_keywords and self.knows_positions):
                 return None
         return named if all(name in named or name in self.defaults for name in used) else None
+
+    def shifts(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[dict[str, Any]]:
+        """Yields the other ways to name a call's arguments, if a wrapper may insert some."""
+        if self.knows_positions:
+            return
+        for count in range(1, len(self.positional) - len(args) + 1):
+            for at in range(len(args)):
+                names = self.positional[:at] + self.positional[at + count :]
+                named = dict(zip(names, args, strict=False))
+                if named.keys().isdisjoint(kwargs):
+                    yield named | kwargs
 
     def _may_be_shifted(
         self, by_position: dict[str, Any], kwargs: dict[str, Any], used: Collection[str]

@@ -2,7 +2,6 @@
 
 import re
 import string
-from collections.abc import Sequence
 from typing import Any
 
 from . import _keys, _native
@@ -90,22 +89,6 @@ def of_all_parameters(signature: Signature) -> str:
                 "function"
             )
     return ":".join(f"{{{name}}}" for name in signature.parameters)
-
-
-def supplied_field(texts: Sequence[str], callers: Signature, declared: Signature) -> str | None:
-    """Describes a field of the templates that the function has, but its callers do not pass."""
-    problem = None
-    for text in texts:
-        try:
-            Template("key", text, callers)
-        except (TypeError, ValueError) as error:
-            try:
-                Template("key", text, declared)
-            except (TypeError, ValueError):
-                return None
-            reason = str(error).removeprefix("invalid key ")
-            problem = f"{reason}; a decorator below `cached` supplies it, so put that one above"
-    return problem
 
 
 def _parse(text: str, signature: Signature) -> tuple[str, list[Field]]:

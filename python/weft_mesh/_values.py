@@ -11,6 +11,7 @@ MISSING: Any = object()
 
 # No release has cached these. Other iterators only cause a warning, because 0.1.1 accepted them.
 _REFUSED = (types.GeneratorType, types.AsyncGeneratorType, types.CoroutineType, map, filter, zip)
+_TEMPORARY_FILE = "_TemporaryFileWrapper"
 _READERS = ("__next__", "__anext__", "fetchall")
 PLAIN_TYPES = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
 
@@ -35,8 +36,10 @@ def encode(key: str, value: object, *, copies: bool) -> object:
             )
         return value
     kind = type(value).__name__
-    if isinstance(value, itertools.count | itertools.cycle) and not copies:
-        warn_once(f"the callers of a cached function share one position in its {kind} iterator")
+    # Programs share these on purpose. A temporary file lasts only as long as its object.
+    is_shared = isinstance(value, itertools.count | itertools.cycle) or kind == _TEMPORARY_FILE
+    if is_shared and not copies:
+        warn_once(f"the callers of a cached function share one position in its {kind}")
         return value
     if not isinstance(value, _REFUSED):
         warn_once(f"a {kind} is not cached, as callers would share its position; return its data")
@@ -64,5 +67,6 @@ def _has_position(kind: type) -> bool:
     return modules.isdisjoint(("unittest.mock", "mock.mock")) and (
         "django.db.backends.utils" in modules
         or types.CoroutineType in classes
+        or kind.__name__ == _TEMPORARY_FILE
         or any(name in vars(it) for it in classes for name in _READERS)
     )
