@@ -104,6 +104,7 @@ async fn departed_peers_are_neither_contacted_nor_passed_on() {
 
 /// Peers that are not told of departures behave like released ones.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 async fn joiner_ignores_departed_peers_that_others_still_gossip() {
     let mut fleet = Fleet::aged(150, 150, false).await;
     let traffic = fleet.join_traffic().await;

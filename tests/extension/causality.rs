@@ -59,6 +59,7 @@ fn assert_prompt(world: &mut World, (a, b): (usize, usize), keys: usize, case: &
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn all_writes_is_prompt_at_a_peer_that_joins_after_the_publisher_has_gone() {
     for has_crashed in [true, false] {
         for delay_ms in [0, 300, 2_000, 4_500, 5_500, 6_500, 8_000, 9_500, 11_000, 15_000, 40_000] {

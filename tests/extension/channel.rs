@@ -192,6 +192,7 @@ fn oversized_message_resets_both_sides() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn full_inbox_holds_messages_back_until_it_is_polled() {
     let mut world = World::new(8, 2);
     world.services[1].is_polling = false;

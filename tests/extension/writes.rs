@@ -46,6 +46,7 @@ fn large_batch_is_applied_in_order_beyond_the_size_limit() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn own_changes_do_not_overflow_the_feed() {
     let mut world = World::new(1, 1);
     let (scans, value, mut batch) =
@@ -103,6 +104,7 @@ fn update_sizes_under_loss(seed: u64) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn group_beyond_the_limit_of_the_feed_arrives_in_one_update() {
     const WRITES: usize = 270_000;
     let (mut world, mut batch) = (World::new(1, 2), WriteBatch::default());

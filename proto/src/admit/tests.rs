@@ -201,6 +201,7 @@ fn key_derivation_is_rate_limited_for_unverified_senders() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn spoofed_flood_does_not_delay_key_rotation() {
     let mut a = TestPeer::new(0, Suite::Aes256Gcm, &[1, 2]);
     let mut b = TestPeer::new(1, Suite::Aes256Gcm, &[1, 2]);
@@ -243,6 +244,7 @@ fn forged_packets_leave_no_state() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn evicted_sender_cannot_be_verified_by_replay() {
     let mut a = TestPeer::new(0, Suite::Aes256Gcm, &[1]);
     let mut first = TestPeer::new(1, Suite::Aes256Gcm, &[1]);

@@ -199,6 +199,7 @@ fn abandoned_range_is_summarised() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn stream_limit_evicts_oldest_inactive_stream_and_reports_loss() {
     let mut streams = joined(1 << 20);
     let at = |n: u64| NOW + std::time::Duration::from_secs(n);

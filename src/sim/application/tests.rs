@@ -66,12 +66,14 @@ fn everyday_operations_reload_only_what_may_be_stale() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn seed_replays_exactly() {
     let totals = || run(Plan::new(1)).sim.totals();
     assert_eq!(totals(), totals());
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn every_injected_bug_is_detected() {
     for &(name, bug) in BUGS {
         // A change to the protocol can outdate these seeds, which only costs time.

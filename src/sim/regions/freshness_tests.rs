@@ -133,6 +133,7 @@ fn checker_detects_gateways_that_overlook_a_partitioned_peer() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn min_members_withholds_claims_of_gateways_that_know_no_other_peer() {
     let config = RegionConfig { few_seeds: true, min_members: 3, ..RegionConfig::default() };
     let mut world = restart_gateways_behind_partition(config);
@@ -144,6 +145,7 @@ fn min_members_withholds_claims_of_gateways_that_know_no_other_peer() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn watermark_waits_for_the_backlog_of_a_resumed_link() {
     let findings = |planted| {
         let config = RegionConfig { planted, has_narrow_links: true, ..RegionConfig::default() };
@@ -168,6 +170,7 @@ fn watermark_waits_for_the_backlog_of_a_resumed_link() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn clock_far_ahead_does_not_stop_sets_deletes_or_clears() {
     for (ahead, by_link) in [(2 * DAY, true), (2 * DAY, false), (3_650 * DAY, false)] {
         let log_age = (!by_link).then_some(SECOND / 2);
@@ -257,6 +260,7 @@ fn write_after_skewed_replica(config: RegionConfig) -> (World, usize) {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn checker_detects_versions_refused_by_the_clock() {
     let (world, applied) = write_after_skewed_replica(RegionConfig::default());
     assert!(applied > 0 && world.findings.is_empty() && world.check_replicated().is_empty());

@@ -139,6 +139,7 @@ fn run_gateway_without_list(config: RegionConfig) -> World {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn gateway_without_the_list_neither_keeps_nor_exports_values() {
     let world = run_gateway_without_list(RegionConfig::default());
     let counts =
@@ -147,6 +148,7 @@ fn gateway_without_the_list_neither_keeps_nor_exports_values() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn checker_detects_a_gateway_that_ignores_other_lists() {
     let config = RegionConfig { other_lists_ignored: true, ..RegionConfig::default() };
     assert_ne!(run_gateway_without_list(config).wiretap.findings(), [""; 0]);

@@ -48,6 +48,7 @@ fn restart_region(trusts_own_region: bool) -> World {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn region_that_restarts_empty_replaces_no_unseen_value() {
     let mut world = restart_region(false);
     let values = ["counter", "deleted", "own"].map(|key| world.carts(key));

@@ -183,6 +183,7 @@ fn failover_ignores_cursor_whose_records_are_lost() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn new_gateway_does_not_skip_writers_that_left_before_it_started() {
     let is_stale = |leavers: &[usize], planted| {
         let mut world = World::scripted(planted);

@@ -64,6 +64,7 @@ fn restored(bytes: &[u8]) -> Option<Values> {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn writer_that_dies_at_any_byte_leaves_the_previous_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let mut saver = Saver::new(dir.path());

@@ -219,6 +219,7 @@ fn last_peer_stops_its_horizon_when_it_loses_the_broker() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn outage_of_half_a_day_ends_with_a_flush() {
     let mut model = Model::new(3, true);
     model.writers.clear();

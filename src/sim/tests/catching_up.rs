@@ -18,6 +18,7 @@ fn value(seed: u64) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn restart_fetches_about_what_it_missed() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("carts");
@@ -64,6 +65,7 @@ fn restart_fetches_about_what_it_missed() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn restart_fetches_expiring_values_only_if_its_clock_is_wrong() {
     const TTL: Duration = Duration::from_secs(9_000);
     let dir = tempfile::tempdir().unwrap();

@@ -64,6 +64,7 @@ fn idle_bytes(sim: &mut Sim) -> u64 {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn deleted_value_stays_deleted_after_16_400_writers() {
     let (dir, mut sim) = (tempfile::tempdir().unwrap(), Sim::new(1));
     let path = dir.path().join("carts");

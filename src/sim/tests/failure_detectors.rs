@@ -69,6 +69,7 @@ fn detection_time(sim: &mut Sim) -> Duration {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn each_profile_detects_a_crash_within_its_own_range() {
     let ranges_ms = [750..1_750, 1_750..5_000, 6_000..20_000];
     for ((profile, round_trip_ms), range_ms) in ROUND_TRIPS_MS.into_iter().zip(ranges_ms) {
@@ -84,6 +85,7 @@ fn each_profile_detects_a_crash_within_its_own_range() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn profile_has_no_false_positives_at_its_latency() {
     for (profile, round_trip_ms) in ROUND_TRIPS_MS {
         let mut sim = mesh(1, [profile; PEERS], None, round_trip_ms);

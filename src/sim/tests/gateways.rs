@@ -60,6 +60,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn only_gateway_resumes_its_import_after_a_restart() {
     let cached = |has_bug| {
         let mut world = World::new(Bug::GatewayForgets, has_bug);
@@ -77,6 +78,7 @@ fn only_gateway_resumes_its_import_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn gateway_that_restarts_behind_a_partition_withholds_applied() {
     for (has_bug, forgets) in [(true, false), (false, false), (false, true)] {
         let mut world = World::new(Bug::GatewayForgets, has_bug);
@@ -100,6 +102,7 @@ fn gateway_that_restarts_behind_a_partition_withholds_applied() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn gateway_with_a_slow_clock_flushes_for_a_writer_that_it_never_met() {
     let cached = |has_bug| {
         let mut world = World::new(Bug::TrustsCursorTime, has_bug);
@@ -135,6 +138,7 @@ fn gateway_with_a_slow_clock_flushes_for_a_writer_that_it_never_met() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn scoped_text_avoids_a_bystander_and_survives_a_detour_through_it() {
     for has_bug in [false, true] {
         let mut world = World::new(Bug::TellsBystanders, has_bug);
@@ -196,6 +200,7 @@ fn paused_link_is_reported_until_it_resumes() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn audit_and_gateway_file_have_more_absent_members_than_the_findings() {
     let mut world = World::new(Bug::GatewayForgets, false);
     let (_, us) = world.start("us");

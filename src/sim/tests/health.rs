@@ -111,6 +111,7 @@ fn sustained_loss_is_reported_but_an_outage_is_not() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn dead_peer_is_reported_after_it_has_left_the_member_list() {
     let (mut sim, [.., c], mesh) = fleet(1, member);
     sim.crash(c);

@@ -179,6 +179,7 @@ fn differences<'a>(traced: &'a Events, observed: &'a Events) -> Vec<&'a (usize, 
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn traced_events_match_captured_packets_under_loss_and_relays() {
     let (traced, observed) = traced_and_observed(1, false);
     assert_eq!(differences(&traced, &observed), [] as [&(usize, String); 0]);
@@ -192,6 +193,7 @@ fn traced_events_match_captured_packets_under_loss_and_relays() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn checker_detects_a_trace_that_ignores_routes() {
     let (traced, observed) = traced_and_observed(1, true);
     let differences = differences(&traced, &observed);

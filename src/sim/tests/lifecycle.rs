@@ -17,6 +17,7 @@ const TICK: Duration = Duration::from_millis(10);
 const WRITES_PER_TICK: u32 = 100;
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn peer_sends_nothing_for_a_namespace_after_its_last_handle_is_dropped() {
     let (mut sim, [a, b, _], [closed, open, _other]) = replicated_mesh(["a", "b", "c"]);
     let users = sim.cache::<u8>(a, "users");

@@ -98,6 +98,7 @@ fn fixed_region_seeds_satisfy_all_invariants() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn seed_replays_identically() {
     let outcome = campaign::play(3, None);
     assert_eq!(outcome, campaign::play(3, None));

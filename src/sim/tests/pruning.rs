@@ -123,6 +123,7 @@ fn random_churn_bounds_the_context_and_neither_revives_nor_loses_values() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn checker_catches_pruning_without_a_floor() {
     assert_ne!(wrong_keys(0, Some(Bug::PrunesWithoutFloor)), BTreeSet::new());
 }
@@ -238,6 +239,7 @@ fn pruning_waits_for_the_last_replica_of_an_earlier_release() {
 
 #[cfg(feature = "regions")]
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn region_that_returns_after_pruning_revives_nothing() {
     use crate::region::Gateway;
     use crate::{Key, Mesh, Raw};

@@ -266,6 +266,7 @@ fn lone_starter_reports_true_write_times() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn restore_under_a_fast_clock_expires_nothing_early() {
     for (minutes_ahead, is_alone) in [(60, false), (20, false), (60, true), (20, true), (29, true)]
     {
@@ -299,6 +300,7 @@ fn restore_under_a_fast_clock_expires_nothing_early() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn full_restart_keeps_the_deadlines_of_the_correct_clock() {
     for (fast, first, minutes_ahead) in [(0, 0, 20), (1, 1, 20), (0, 1, 20), (0, 0, 60)] {
         let dir = tempfile::tempdir().unwrap();

@@ -166,6 +166,7 @@ async fn follower_invalidates_periodically_while_any_step_hangs() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 async fn follower_catches_up_after_an_outage_of_any_length() {
     for seconds in 1..SERVER_DOWN_GRACE.as_secs() {
         let (database, cache) = start().await;

@@ -126,6 +126,7 @@ fn voter_whose_seeds_are_silent_creates_no_group() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn groups_that_both_have_writes_serve_nothing_until_one_is_stopped() {
     for is_recovered in [false, true] {
         let (mut cluster, backup) = group_with_backup();
@@ -177,6 +178,7 @@ fn rolled_back_majority_is_refused_and_does_not_overwrite_the_last_copy() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn intact_voter_halts_a_rolled_back_majority_that_has_reused_its_term() {
     // The rolled-back log ends before, at and after the end of the intact one.
     for writes in 0..3 {
@@ -210,6 +212,7 @@ fn intact_voter_halts_a_rolled_back_majority_that_has_reused_its_term() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn rolled_back_majority_changes_nothing_on_the_intact_voter_however_much_it_has_written() {
     // The rolled-back group has a lower, equal or higher term, and sends entries or a snapshot.
     for (lost_terms, new_terms) in [(0, 1), (1, 1), (1, 3), (3, 1)] {

@@ -40,6 +40,7 @@ fn restart_empty(cluster: &mut Cluster, voters: &str, downtime: Duration) {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn new_group_waits_for_the_holders_of_the_lost_one() {
     for voters in ["a", "abc"] {
         let mut cluster = Cluster::new(voters);

@@ -74,12 +74,14 @@ fn candidate_with_another_target_warns_and_its_takeover_is_a_gap() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn bad_key_blocks_no_other_and_outlives_every_candidate() {
     let bugs = [Bug::BlocksOnFailure, Bug::ForgetsSetAside].map(|bug| (bug, "undelivered record"));
     check(&[0, 1, 4, 5], &bugs, |world| world.run_with_bad_key());
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn deliveries_to_a_deposed_server_are_repeated_or_reported() {
     for crashes in [false, true] {
         let bugs = [(Bug::TrustsOldServer, "undelivered record")];

@@ -30,6 +30,7 @@ fn join_bytes(mesh: &mut Mesh) -> u64 {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn departed_members_cause_little_join_traffic_and_no_idle_traffic() {
     for (peers, departures) in [(1, 5_000), (3, 1_000)] {
         let [mut fresh, mut aged] = [(); 2].map(|()| Mesh::joined(peers, 1));

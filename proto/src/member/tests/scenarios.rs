@@ -252,6 +252,7 @@ fn rejoined_member_does_not_inherit_old_suspicion() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn peer_with_lossy_link_causes_few_false_failures() {
     let mut false_failures = 0;
     for seed in 0..4 {
@@ -439,6 +440,7 @@ fn same_seed_gives_same_transcript() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn idle_mesh_stays_within_bandwidth_limit() {
     for (n, ceiling) in [(5, 900), (50, 1_000)] {
         let mut mesh = Mesh::joined(n, 18);

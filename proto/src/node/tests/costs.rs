@@ -33,6 +33,7 @@ fn packets_per_record(peers: usize, writers: usize, rate: u32) -> f64 {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn costs_of_slow_writers_are_few_packets() {
     for (peers, writers, rate, max) in [(5, 1, 100, 2.0), (5, 5, 500, 1.6), (20, 20, 1_000, 2.1)] {
         let packets = packets_per_record(peers, writers, rate);

@@ -331,6 +331,7 @@ fn key_in_use_cannot_be_dropped() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn large_encrypted_mesh_delivers_by_relay_tree() {
     let mut net = Net::new(28);
     net.keys = Keyring::new([key(1)]).unwrap();

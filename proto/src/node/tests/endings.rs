@@ -142,6 +142,7 @@ fn forgotten_stream_reopens_when_origin_returns() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn partition_of_half_a_day_causes_flush() {
     for (away, flushed) in [(AWAY_MAX / 2, 0), (AWAY_MAX + 60 * SECOND, 1)] {
         let mut net = joined_mesh(43, 2);

@@ -80,6 +80,7 @@ fn mesh_with(seed: u64, n: usize, policy: Policy) -> Net {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn watermark_is_sound_and_fresh_under_load_and_loss() {
     for (seed, loss_percent) in [(60, 0), (61, 5), (62, 20)] {
         let mut net = mesh_with(seed, 5, Policy::Available);
@@ -379,6 +380,7 @@ fn assert_fresh_at_scale(n: usize, lag_max: Duration, bytes_per_peer_max: u64) {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn lag_is_under_2500_ms_with_60_peers() {
     assert_fresh_at_scale(60, 5 * SECOND / 2, 20_000);
 }

@@ -183,6 +183,7 @@ fn restart_after_clock_regression_advances_generation() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn paused_peer_catches_up_without_blocking_others() {
     let mut net = joined_mesh(10, 5);
     net.pause(3, true);

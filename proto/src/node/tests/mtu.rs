@@ -152,6 +152,7 @@ fn blocked_path_is_reported_on_both_sides() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn control_sections_fit_minimum_mtu() {
     let mut net = mesh_with_mtu(82, 24, PACKET_BYTES_LEAST, false);
     for index in 0..24 {

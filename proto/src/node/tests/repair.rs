@@ -148,6 +148,7 @@ fn peers_catch_up_within_a_second_after_long_partition() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn single_loss_in_relay_tree_is_repaired_within_same_bound() {
     let mut net = super::joined_mesh(55, 80);
     net.run_for(10 * SECOND);

@@ -108,6 +108,7 @@ fn remove_fields(cluster: &mut Cluster, agent: PeerAt) -> usize {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn restarted_agent_packs_its_edits_before_it_evicts_or_refuses() {
     for eviction in [Eviction::AllKeysLru, Eviction::NoEviction] {
         let (mut cluster, agent) = alone_with_hashes(eviction, true);
@@ -122,6 +123,7 @@ fn restarted_agent_packs_its_edits_before_it_evicts_or_refuses() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn removals_that_cannot_be_packed_obey_the_memory_limit() {
     let (mut cluster, agent) = alone_with_hashes(Eviction::AllKeysLru, false);
     assert_eq!(remove_fields(&mut cluster, agent), 0);
@@ -138,6 +140,7 @@ fn removals_that_cannot_be_packed_obey_the_memory_limit() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn edits_that_fill_the_memory_are_reported_until_a_majority_is_back() {
     for eviction in [Eviction::AllKeysLru, Eviction::NoEviction] {
         let (mut cluster, agent) = alone_with_hashes(eviction, false);
@@ -193,6 +196,7 @@ fn deletion_steps_slow_down_for_a_follower_that_is_behind() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn large_trim_in_a_partition_keeps_the_other_sides_items() {
     for bug in [None, Some(Bug::PacksWhileApart)] {
         let (mut cluster, [leader, alone]) = two_agents_with_a_long_list(bug);

@@ -27,6 +27,7 @@ fn leading_before_loading_is_caught() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn ignoring_a_pause_is_caught() {
     assert_caught(scenarios::leader_pauses, Property::Linearizable, Bug::IgnoresPauses);
 }
@@ -42,11 +43,13 @@ fn responding_before_the_records_is_caught() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn resending_after_an_unknown_outcome_is_caught() {
     assert_caught(scenarios::leader_crashes, Property::AtMostOnce, Bug::ResendsUnknown);
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn ignoring_the_staleness_bound_is_caught() {
     assert_caught(scenarios::deaf_agent, Property::Fresh, Bug::IgnoresStaleness);
 }
@@ -57,11 +60,13 @@ fn ignoring_watches_is_caught() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn reclaiming_during_a_partition_is_caught() {
     assert_caught(scenarios::outcast, Property::Durable, Bug::ReclaimsWhilePartitioned);
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn evicting_by_one_agents_limit_is_caught() {
     assert_caught(scenarios::outcast, Property::Durable, Bug::TrustsOwnLimit);
 }
@@ -72,6 +77,7 @@ fn dropping_relayed_packets_is_caught() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn reporting_a_handover_as_an_outage_is_caught() {
     assert_caught(scenarios::rolling_restart, Property::Healthy, Bug::ReportsBriefRefusals);
 }

@@ -25,6 +25,7 @@ fn writes(letter: char) -> [String; 6] {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn large_elements_reach_every_agent_and_leave_nothing_behind() {
     let (mut cluster, agents) = three_agents(Settings::default());
     cluster.pipeline(agents[0], &[writes('a'), writes('b')].concat());
@@ -75,6 +76,7 @@ fn reads_are_whole(bug: Option<Bug>) -> bool {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn concurrent_large_values_never_appear_in_part() {
     assert!(reads_are_whole(None) && !reads_are_whole(Some(Bug::ShowsIncompleteValues)));
 }
@@ -127,6 +129,7 @@ fn refusals_name_the_agent_of_an_earlier_release() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn previous_values_stay_if_the_source_of_their_successors_dies() {
     let settings = Settings { log_age: Some(seconds(2)), ..Settings::default() };
     let mut cluster = Cluster::new(1, 2, settings);

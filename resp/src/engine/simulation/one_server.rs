@@ -73,6 +73,7 @@ fn keys_that_a_follower_reads_are_not_evicted() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn every_key_gets_one_expired_event_across_a_change_of_leader() {
     let one_each = |mut settings: Settings, events: &str, stop: fn(&mut Cluster, _)| {
         settings.config.keyspace_events = events.parse().unwrap();

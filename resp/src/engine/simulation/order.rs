@@ -74,6 +74,7 @@ fn transaction_of_any_size_appears_whole_despite_packet_loss() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn incomplete_transaction_is_lost_whole_with_its_leader_or_completed_after_a_partition() {
     for dies in [false, true] {
         let (mut cluster, [leader, follower, _]) = three_agents(Settings::default());
@@ -102,6 +103,7 @@ fn incomplete_transaction_is_lost_whole_with_its_leader_or_completed_after_a_par
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn follower_keeps_up_after_it_has_repaired_a_transaction_out_of_order() {
     for seed in 0..8 {
         let mut cluster = Cluster::new(seed, 3, Settings::default());
@@ -145,6 +147,7 @@ fn reads_whole_after_joining(settings: Settings) -> bool {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn failed_lock_attempt_makes_the_lock_visible_before_anti_entropy_has_copied_it() {
     assert_safeguard_works(Bug::ReadsWhileBehind, sees_contended_locks);
 }

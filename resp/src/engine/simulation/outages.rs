@@ -34,6 +34,7 @@ fn used_memory(cluster: &mut Cluster, agent: PeerAt) -> usize {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn agents_that_missed_an_extension_do_not_delete_the_collection() {
     let short_log = Some(seconds(1));
     // The agents, the one that is cut off, the one that extends, and the seconds until the heal.
@@ -112,6 +113,7 @@ fn longest_wait(cluster: &mut Cluster, agent: PeerAt, time: Duration) -> Duratio
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn writes_pass_a_broken_link_to_the_leader() {
     for (outward, inward) in [(true, true), (true, false), (false, true)] {
         let (mut cluster, [leader, follower, _]) = three_agents(Settings::default());
@@ -149,6 +151,7 @@ fn successor_stays(settings: Settings, agents: usize, is_paused: bool) -> bool {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn successor_keeps_leading_when_the_old_leader_returns_slowly() {
     assert_safeguard_works(Bug::KeepsRank, |it| successor_stays(it, 3, true));
     for (agents, is_paused, has_broker) in
@@ -175,6 +178,7 @@ fn unsent_write_of_a_paused_leader_with_a_fast_clock_loses() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn logout_is_never_undone_after_a_long_partition() {
     for (logs_out, extends) in [(0, 1), (1, 0)] {
         let log_age = Some(seconds(1));

@@ -71,6 +71,7 @@ fn leaving_leader_finishes_its_writes_before_it_promises() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn successor_waits_for_the_barrier() {
     assert_safeguard_works(Bug::SkipsBarrier, handover_keeps_the_count);
 }

@@ -156,6 +156,7 @@ fn low_limit() -> Config {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn lone_starter_removes_only_the_elements_that_it_has_seen() {
     let seen = ["RPUSH l $", "SADD s $", "HSET h 0 $", "ZADD z 0 $"];
     let unseen = ["RPUSH l 1 2", "SADD s 1 2", "HSET h 1 1 2 2", "ZADD z 1 1 2 2"];
@@ -199,6 +200,7 @@ fn keeps_unseen_elements(command: &str, bug: Option<Bug>) -> bool {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn lone_starter_does_not_expire_flush_or_replace_unseen_elements() {
     for command in [
         "EXPIRE $ 1",
@@ -341,6 +343,7 @@ fn merge_with_packed_edits(last: &[&str], restarts_again: bool, bug: Option<Bug>
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn lone_starter_does_not_overwrite_edits_that_were_packed() {
     let expected = [
         "h: added new changed new kept new large new own lone quiet lone",
@@ -421,6 +424,7 @@ fn lone_starter_loses_no_job_that_it_moves_or_pushes() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn increments_during_a_merge_never_continue_from_a_lone_starters_value() {
     let (mut cluster, [founder, other]) =
         restore_before_packing(&["HSET h count 0"], &["HSET h count 1000"], None);

@@ -147,6 +147,7 @@ fn small_changes_of_a_large_value_cost_little_traffic() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn large_collection_is_deleted_in_steps_between_other_writes() {
     let (mut cluster, agents) = three_agents(Settings::default());
     let members = Vec::from_iter((0..20_000).map(|member| member.to_string())).join(" ");

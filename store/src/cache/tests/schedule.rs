@@ -79,6 +79,7 @@ async fn scheduled_check_does_not_count_as_use() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 async fn scheduled_warm_up_keeps_hot_keys_across_three_ttls() {
     let (_mesh, store, users) = open(|cache| cache.time_to_live(TTL)).await;
     let keys = |kind: &str| (0..150).map(|n| format!("{kind}:{n}")).collect::<Vec<_>>();
@@ -104,6 +105,7 @@ async fn scheduled_warm_up_keeps_hot_keys_across_three_ttls() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 async fn scheduled_warm_up_follows_a_change_of_the_hot_keys() {
     let (_mesh, _store, users) = open(|cache| cache.time_to_live(TTL)).await;
     let keys = |kind: &str| (0..50).map(|n| format!("{kind}:{n}")).collect::<Vec<_>>();

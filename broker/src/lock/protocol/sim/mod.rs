@@ -165,6 +165,7 @@ fn locks_are_exclusive_under_faults_and_recover() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn runs_are_reproducible() {
     assert_eq!(simulate(1, Api::Bucket, None), simulate(1, Api::Bucket, None));
 }

@@ -38,6 +38,7 @@ pub(super) fn diverge(
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn keys_renamed_from_one_collection_are_independent() {
     let changes = ["add", "DEL $", "PEXPIRE $ 1", "SET $ 1"];
     let cases: Vec<_> = (0..TYPES.len()).flat_map(|kind| changes.map(|it| (kind, it))).collect();

@@ -71,6 +71,7 @@ fn conflicting_commands_heal_to_a_valid_database() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn skipping_the_rollback_is_caught() {
     assert!(
         transfers(scenarios::stalls, 0, Some(Bug::SkipsRollback)).contains_key(&Property::Atomic)
@@ -78,11 +79,13 @@ fn skipping_the_rollback_is_caught() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn sharing_a_collection_is_caught() {
     assert!((0..SEEDS_MAX).any(|seed| conflicts(seed, Some(Bug::SharesCollections)).is_some()));
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn counting_an_empty_collection_is_caught() {
     assert!(
         (0..SEEDS_MAX).any(|seed| conflicts(seed, Some(Bug::CountsEmptyCollections)).is_some())

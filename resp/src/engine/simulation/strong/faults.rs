@@ -107,6 +107,7 @@ fn lock_is_exclusive_through_partitions() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn checker_catches_a_commit_without_comparison() {
     let mut settings = settings(3);
     settings.bug = Some(Bug::CommitsWithoutComparing);
@@ -114,6 +115,7 @@ fn checker_catches_a_commit_without_comparison() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn checker_catches_a_replicated_database() {
     assert!(contend_through_partitions(0, Settings::default()).have_overlap());
 }
@@ -138,6 +140,7 @@ fn count_until(cluster: &mut Cluster, clients: &[ConnectionId], end: Duration) -
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn contended_counter_is_exact_and_fair() {
     // One agent is the only voter, so it would win every round without claims.
     let mut cluster = Cluster::strong(1, 2, settings(1));
@@ -154,6 +157,7 @@ fn contended_counter_is_exact_and_fair() {
 }
 
 #[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn errors_tell_whether_an_increment_may_have_run() {
     let mut cluster = Cluster::strong(2, 4, settings(3));
     let agents = cluster.agents();
