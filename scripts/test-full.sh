@@ -6,9 +6,10 @@
 #   lint            the formatters, linters and type checkers that compile no Rust
 #   clippy          Clippy, the order of layers, and the Rust API of every release
 #   agents          agents with servers, in network namespaces or alone on the machine (root)
-#   servers         stores, brokers, sinks, sources, Redis commands and staleness on real servers
+#   servers         stores, brokers, sinks, sources and Redis commands, alone and on real servers
 #   compat          the files of all releases, and a rolling upgrade from the latest
-#   python          the Python package on three interpreters, and in real servers with PostgreSQL
+#   python          the Python package, also in real servers with PostgreSQL
+#   interpreters    the Python package on the oldest and the newest Python
 #   sweeps          every fixed seed of the long sweeps, and the slow simulations
 #   clients         Redis clients and frameworks (root)
 #   browsers        the dashboard and the browser store (root)

@@ -9,7 +9,8 @@
 #
 #   --full             runs the tests with real servers (gunicorn, uvicorn, uWSGI, Celery and
 #                      PostgreSQL) on every interpreter, instead of only on `python3`
-#   --python=VERSION   uses only one interpreter: 3.10, 3.14, or `default` for `python3`
+#   --python=LIST      uses only these interpreters, separated by commas: 3.10, 3.14, and `default`
+#                      for `python3`
 #
 # POSTGRES_BIN names a directory with PostgreSQL's programs, to use instead of the installed ones.
 #
@@ -73,10 +74,13 @@ for arg in "$@"; do
   case $arg in
     install | lint | test) steps+=("$arg") ;;
     --full) is_full=yes ;;
-    --python=default | --python=3.10 | --python=3.14) versions=("${arg#*=}") ;;
+    --python=?*) IFS=, read -ra versions <<< "${arg#*=}" ;;
     -h | --help) usage ;;
     *) die "unknown argument: $arg (see --help)" ;;
   esac
+done
+for version in "${versions[@]}"; do
+  [[ $version =~ ^(default|3\.10|3\.14)$ ]] || die "unknown interpreter: $version (see --help)"
 done
 ((${#steps[@]} > 0)) || steps=(install lint test)
 for name in "${steps[@]}"; do "run_$name"; done

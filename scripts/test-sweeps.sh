@@ -30,8 +30,7 @@ sweeps_in() {
 
 files=$(git grep --untracked -l 'long_sweep(' -- "${@:-*.rs}" ':!tests/support') \
   || die "found no long sweep in: $*"
-# shellcheck disable=SC2119 # no further packages
-build_library_programs > "$scratch/programs"
+build_library_programs "${server_libraries[@]}" > "$scratch/programs"
 list_tests < "$scratch/programs" > "$scratch/all"
 filters=()
 for file in $files; do

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the basic tier of tests: unit tests, a few simulator seeds, and real agents on loopback.
+# Runs the basic tier of tests: the unit tests of the mesh, the cache, strong mode and the agent, a
+# few simulator seeds, and real agents on loopback.
 # Needs only Rust and a C compiler, and installs nothing. scripts/test-full.sh runs the rest.
 #
 #   scripts/test.sh                    the whole tier

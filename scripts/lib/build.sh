@@ -20,7 +20,10 @@ run_tests() {
 
 # The basic tier's libraries, except weft-mesh, whose unit tests need `planted`.
 # shellcheck disable=SC2034 # read by the scripts that source this file
-libraries=(--package=weft-{broker,cache,proto,resp,store,strong,test-support})
+libraries=(--package=weft-{cache,proto,strong,test-support})
+# The libraries whose tests are in the suite `servers`.
+# shellcheck disable=SC2034 # as above
+server_libraries=(--package=weft-{broker,resp,store})
 
 # Selects the compiler of the suites, on whose version lints and the instruction limit depend.
 use_pinned_toolchain() {

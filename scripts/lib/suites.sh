@@ -62,8 +62,12 @@ tools[servers]="cargo-nextest curl kcat mariadbd memcached nats-server nginx ope
 build_servers() {
   step "servers: build" nextest_build servers --package=weft-{agent,bench-staleness,broker,resp,store} \
     --test={brokers,differential,sinks,source,staleness,stores}
+  step "servers: build the unit tests" nextest_build units "${server_libraries[@]}" --tests
 }
-test_servers() { step "servers" nextest_run servers 'all()'; }
+test_servers() {
+  step "servers: unit tests" nextest_run units 'all()'
+  step "servers" nextest_run servers 'all()'
+}
 
 tools[compat]="cargo-nextest postgres redis-server"
 build_compat() {
@@ -75,12 +79,19 @@ test_compat() {
   step "compat: mixed versions" scripts/compat.sh test latest
 }
 
-tools[python]="postgres python3 python3-dev python3.10 python3.14 redis-server"
+tools[python]="postgres python3 python3-dev redis-server"
 build_python() {
   compile_agent
-  step "python: build and install the wheel" scripts/test-python.sh install
+  step "python: build and install the wheel" scripts/test-python.sh --python=default install
 }
-test_python() { step "python" scripts/test-python.sh test; }
+test_python() { step "python" scripts/test-python.sh --python=default test; }
+
+tools[interpreters]="python3 python3.10 python3.14 redis-server"
+build_interpreters() {
+  compile_agent
+  step "interpreters: build and install the wheel" scripts/test-python.sh --python=3.10,3.14 install
+}
+test_interpreters() { step "interpreters" scripts/test-python.sh --python=3.10,3.14 test; }
 
 tools[sweeps]=""
 check_sweeps() { step "sweeps" scripts/test-sweeps.sh; }
@@ -127,6 +138,7 @@ tools[benchmarks]="root cargo-nextest nats-server redis-server"
 build_benchmarks() {
   # Every package that has no other suite, so that a new one is tested by default.
   step "benchmarks: build" nextest_build benchmarks --workspace "${libraries[@]/--package/--exclude}" \
+    "${server_libraries[@]/--package/--exclude}" \
     --exclude=weft-{agent,bench-staleness,cache-interleaved,compat,manual,mesh,sim,tidy} --tests
 }
 test_benchmarks() { step "benchmarks" nextest_run benchmarks 'all()'; }
