@@ -153,6 +153,71 @@ def test_wrapper_that_takes_an_argument_is_cached_where_no_release_had_a_key(cac
     assert by_template(object(), 2) is cache.get("page 2")
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(
+    ("template", "tags", "invalidate"),
+    [
+        ("{pk}:{page}", [], lambda cache, cached: cached.invalidate("r", 42)),
+        ("all", ["pk:{pk}"], lambda cache, cached: cache.invalidate_tag("pk:r")),
+    ],
+)
+def test_call_is_not_cached_if_a_release_put_an_argument_of_the_wrapper_in_its_template(
+    cache, caplog, is_async, template, tags, invalidate
+):
+    rows = ["old"]
+
+    def read(pk, page=1):
+        return rows[-1]
+
+    async def read_async(pk, page=1):
+        return rows[-1]
+
+    @functools.wraps(read_async)
+    async def wrapper(request, *args):
+        return await read_async(*args)
+
+    function, run = (wrapper, asyncio.run) if is_async else (with_request(read), str)
+    cached = cache.cached(key=template, tags=tags)(function)
+    assert run(cached("r", 42)) == "old"
+    rows.append("new")
+    invalidate(cache, cached)
+    assert run(cached("r", 42)) == "new"
+    assert caplog.text.count("takes an argument of its own") == 1
+
+
+def reversing(function):
+    return functools.wraps(function)(lambda *args, **kwargs: function(*args[::-1], **kwargs))
+
+
+@pytest.mark.parametrize("options", [{"key": "{a}:{b}"}, {"tags": ["a:{a}"]}])
+def test_template_that_depends_on_the_order_behind_an_unknown_wrapper_is_reported(
+    cache, caplog, options
+):
+    cached = cache.cached(**options)(reversing(lambda a, b: [a, b]))
+    assert (cached(a=1, b=2), cached(1, b=3), cached(4, 4)) == ([1, 2], [1, 3], [4, 4])
+    assert not caplog.text
+    assert cached(5, 6) is cached(5, 6) is not cached(7, 8)
+    assert caplog.text.count("keeps its arguments in place") == 1
+
+
+def test_invalidation_by_name_behind_an_unknown_wrapper_is_reported(cache, new_cache, caplog):
+    cached = cache.cached(reversing(lambda a, b: [a, b]))
+    first = cached(1, 2)
+    cached.invalidate(1, 2)
+    assert cached(1, 2) is not first
+    new_cache().cached(reversing(lambda a: [a])).invalidate(a=1)
+    assert not caplog.text
+    cached.invalidate(a=2, b=1)
+    assert "keeps its arguments in place" in caplog.text
+
+
+def test_object_that_no_field_could_take_is_not_reported_behind_an_unknown_wrapper(cache, caplog):
+    forward = wrapt.decorator(lambda function, _, args, kwargs: function(*args, **kwargs))
+    cached = cache.cached(key="{pk}", tags=["pk:{pk}"])(forward(lambda session, pk: [pk]))
+    assert cached(object(), 7) is cache.get(7)
+    assert not caplog.text
+
+
 def test_wrapper_of_unknown_effect_keeps_the_tags_of_shifted_arguments(cache):
     cached = cache.cached(tags=["user:{pk}"])(with_hidden_session(lambda session, pk=None: [pk]))
     first, other = cached(1), cached(2)

@@ -12,7 +12,7 @@ from . import _moved_keys, _native, _orm, _signatures, _templates, _transactions
 from ._blocks import Block
 from ._keys import TAGS_MAX, Key, check_key
 from ._loads import Miss
-from ._moved_keys import MovedKeys
+from ._moved_keys import MovedKeys, OwnArguments
 from ._nesting import Producer
 from ._table import Change, Table, sequence, warn_once
 from ._templates import Template
@@ -49,7 +49,10 @@ class Cached(_native.Function, Generic[P, R]):
     _key: Template
     _key_function: KeyFunction | None
     _moved: MovedKeys | None
+    _own_arguments: OwnArguments | None
     _tags: list[Template]
+    # The templates that the application wrote, and so can spell in an invalidation.
+    _written: list[Template]
     # Why no call can be cached, if so.
     _obstacle: str | None
     # The parameters that identify a result. With a key function, these are the tags'.
@@ -107,7 +110,9 @@ class Cached(_native.Function, Generic[P, R]):
         )
         self._table, self._ttl, self._is_async, self._signature = table, ttl, is_async, signature
         self._key, self._tags = template, tag_templates
+        self._written = [template, *tag_templates] if isinstance(key, str) else tag_templates
         self._moved, self._obstacle = moved, obstacle
+        self._own_arguments = OwnArguments.of(key, tags, signature, own)
         self._key_function = key if callable(key) else None
         self._used = [it for it in signature.parameters if it in used]
         first = next(iter(signature.parameters), None)
@@ -189,6 +194,11 @@ class Cached(_native.Function, Generic[P, R]):
         for name in kwargs:
             if name in named or name not in self._signature.names:
                 raise TypeError(f"unexpected argument {name!r} for the key of {self!r}")
+        # A written template is checked when an entry is loaded.
+        is_unchecked = not self._signature.knows_positions and self._key not in self._written
+        positional = self._signature.positional
+        if is_unchecked and len(positional) > 1 and kwargs.keys() & positional:
+            self._warn_of_places()
         return named | kwargs
 
     def _load(
@@ -201,9 +211,11 @@ class Cached(_native.Function, Generic[P, R]):
     ) -> Any:
         """Called by the base class for a miss, a coroutine function or a key that it lacks."""
         args, kwargs = args if instance is None else (instance, *args), kwargs or {}
+        if self._own_arguments and self._own_arguments.had_other_texts(args, kwargs):
+            return self._call_uncached(args, kwargs, OwnArguments.REASON)
         if key is None:
             if not (identity := self._identify(args, kwargs, owner)):
-                return self._call_uncached(args, kwargs)
+                return self._call_uncached(args, kwargs, self._obstacle)
             key, owner = identity
             if not self._is_async:
                 value = self._table.store.get(key, owner, MISSING, args, kwargs)
@@ -244,19 +256,30 @@ class Cached(_native.Function, Generic[P, R]):
         key, variant = self._key.native.format(named)
         return key, owner ^ variant
 
-    def _call_uncached(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def _call_uncached(self, args: tuple[Any, ...], kwargs: dict[str, Any], why: str | None) -> Any:
         # Unless a wrapper accepts the arguments, this raises the function's own TypeError.
         result = self.__wrapped__(*args, **kwargs)
         warn_once(
-            f"{self!r} is not cached: {self._obstacle}"
-            if self._obstacle
+            f"{self!r} is not cached: {why}"
+            if why
             else f"some calls of {self!r} are not cached, because a decorator below `cached` may "
             "change their arguments; pass the function's own parameters by name, or give `cached` "
             "a key function"
         )
         return result
 
+    def _warn_of_places(self) -> None:
+        warn_once(
+            f"Weft cannot tell whether a decorator below `cached` on {self!r} keeps its arguments "
+            "in place; if it does not, invalidations that name a parameter miss: put that "
+            "decorator above `cached`"
+        )
+
     def _miss(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str, owner: int) -> Miss:
+        if not self._signature.knows_positions:
+            by_position = dict(zip(self._signature.positional, args, strict=False))
+            if any(it.depends_on_order(by_position, kwargs) for it in self._written):
+                self._warn_of_places()
         named = (self._signature.bind(args, kwargs, self._used) if self._tags else None) or {}
         self._key.has_marked_value = "\\" in key and ")" in key
         spellings = [template.tags(named) for template in self._tags]

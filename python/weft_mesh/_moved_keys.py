@@ -13,6 +13,8 @@ from ._keys import has_key_type
 from ._signatures import Signature
 from ._templates import Template
 
+_REASON = "a decorator below `cached` {}; put that decorator above `cached`"
+
 
 class MovedKeys:
     """Maps the arguments that `callers` pass to the parameters that the function has `declared`."""
@@ -59,6 +61,43 @@ class MovedKeys:
         )
 
 
+class OwnArguments:
+    """Finds the calls in which version 0.1.1 filled a field with an argument of the wrapper.
+
+    A program could invalidate by that argument. If it is an object such as a request, the call
+    raised instead, and can now be cached.
+    """
+
+    REASON = _REASON.format("takes an argument of its own")
+
+    def __init__(self, texts: Sequence[str], callers: Signature, declared: Signature) -> None:
+        self._versions = [
+            (it.positional, [Template("key", text, it) for text in texts])
+            for it in (declared, callers)
+        ]
+
+    @classmethod
+    def of(
+        cls, key: object, tags: Sequence[str], callers: Signature, declared: Signature
+    ) -> "OwnArguments | None":
+        """Returns None if no call of the function is affected."""
+        if not isinstance(key, str) or declared.parameters.keys() >= {*callers.positional}:
+            return None
+        texts = [key, *tags]
+        return cls(texts, callers, declared) if _fits(texts, declared) else None
+
+    def had_other_texts(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+        """Returns whether the call had a key and tags, and one of them would change."""
+        try:
+            old, new = (
+                [it.native.format(dict(zip(names, args, strict=False)) | kwargs) for it in texts]
+                for names, texts in self._versions
+            )
+        except (AttributeError, TypeError):
+            return False
+        return old != new
+
+
 def obstacle(
     key: object, tags: Sequence[str], callers: Signature, declared: Signature
 ) -> str | None:
@@ -69,15 +108,11 @@ def obstacle(
     if not callers.is_wrapped or callable(key) or not _fits(texts, declared):
         return None
     if not _fits(texts, callers):
-        effect = "supplies a parameter that a template names"
+        return _REASON.format("supplies a parameter that a template names")
     # The key lost the last argument, unless callers could omit that.
-    elif key is None and len(ours) > len(theirs) and declared.defaults.keys() >= {*theirs[-1:]}:
-        effect = "takes an argument of its own"
-    elif key is not None and is_reordered:
-        effect = "reorders its arguments"
-    else:
-        return None
-    return f"a decorator below `cached` {effect}; put that decorator above `cached`"
+    if key is None and len(ours) > len(theirs) and declared.defaults.keys() >= {*theirs[-1:]}:
+        return OwnArguments.REASON
+    return _REASON.format("reorders its arguments") if key is not None and is_reordered else None
 
 
 def _fits(texts: Sequence[str], signature: Signature) -> bool:

@@ -1,5 +1,7 @@
 """Parses key and tag templates such as `user:{id}`. The native module formats them."""
 
+import contextlib
+import itertools
 import re
 import string
 from typing import Any
@@ -53,6 +55,17 @@ class Template:
         plain = self.text.format_map(self._defaults | named)
         # No invalidation can name a text of another size.
         return [text, plain] if 1 <= len(plain.encode()) <= _keys.TAG_BYTES_MAX else [text]
+
+    def depends_on_order(self, by_position: dict[str, Any], kwargs: dict[str, Any]) -> bool:
+        """Returns whether a field would take another of the positional arguments as a new text."""
+        named, texts = by_position | kwargs, set()
+        for name, value in itertools.product(
+            self.parameters & {*by_position}, by_position.values()
+        ):
+            # The value may not suit the field.
+            with contextlib.suppress(Exception):
+                texts.add(self.native.format(named | {name: value})[0])
+        return len(texts) > 1
 
     def can_produce(self, key: str) -> bool:
         """Returns whether the key is escaped, and has no value in Python's own spelling."""
