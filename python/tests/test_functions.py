@@ -185,6 +185,67 @@ def test_call_is_not_cached_if_a_release_put_an_argument_of_the_wrapper_in_its_t
     assert caplog.text.count("takes an argument of its own") == 1
 
 
+def test_argument_of_the_wrapper_filled_a_released_key_despite_a_keyword(cache, caplog):
+    def user(pk):
+        return pk
+
+    wrapper = functools.wraps(user)(lambda tenant, *args, **kwargs: [tenant, user(*args, **kwargs)])
+    cached = cache.cached(key="{pk}")(wrapper)
+    assert [cached("acme", pk=1), cached("globex", pk=1)] == [["acme", 1], ["globex", 1]]
+    assert "takes an argument of its own" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda f, now: lambda *args, **kwargs: f(*args, tenant=now[0], **kwargs),
+        lambda f, now: lambda *args, **kwargs: f(*args, **{"tenant": now[0], **kwargs}),
+        lambda f, now: lambda *args: f(*args, tenant=now[0]),
+        lambda f, now: lambda *args, tenant=None: f(*args, tenant=tenant or now[0]),
+        lambda f, now: lambda pk: f(pk, now[0]),
+    ],
+)
+@pytest.mark.parametrize("options", [{"key": "{tenant}:{pk}"}, {"tags": ["{tenant}"]}])
+def test_wrapper_that_supplies_an_optional_field_prevents_caching(cache, caplog, wrap, options):
+    def user(pk, tenant=None):
+        return [tenant, pk]
+
+    now = ["acme"]
+    cached = cache.cached(**options)(traced()(functools.wraps(user)(wrap(user, now))))
+    assert cached(1) == ["acme", 1]
+    now[0] = "globex"
+    assert cached(1) == ["globex", 1]
+    assert "supplies a parameter that a template names" in caplog.text
+
+
+def test_keyword_that_a_wrapper_supplies_leaves_other_fields_cached(cache, caplog):
+    def user(pk, session=None):
+        return [pk]
+
+    wrapper = functools.wraps(user)(lambda *args, **kwargs: user(*args, session=0, **kwargs))
+    assert cache.cached(wrapper)(1) is cache.get("1:\\N")
+    assert cache.cached(key="user {pk}")(wrapper)(1) is cache.get("user 1")
+    assert not caplog.text
+
+
+@pytest.mark.parametrize(
+    ("function", "options"),
+    [
+        (lambda pk, tenant="main": [pk], {"key": "{tenant}:{pk}"}),
+        (lambda tenant, pk=None: [pk], {"tags": ["{tenant}"]}),
+    ],
+)
+def test_field_that_an_unknown_wrapper_could_supply_is_reported(
+    new_cache, caplog, function, options
+):
+    forward = wrapt.decorator(lambda function, _, args, kwargs: function(*args, **kwargs))
+    for module in ("orders", "users"):
+        function.__module__ = module
+        cached = new_cache().cached(**options)(forward(function))
+        assert cached(1) is cached(1)
+        assert caplog.text.count(f"on {module}.<lambda> passes its arguments on unchanged") == 1
+
+
 def reversing(function):
     return functools.wraps(function)(lambda *args, **kwargs: function(*args[::-1], **kwargs))
 
@@ -197,7 +258,7 @@ def test_template_that_depends_on_the_order_behind_an_unknown_wrapper_is_reporte
     assert (cached(a=1, b=2), cached(1, b=3), cached(4, 4)) == ([1, 2], [1, 3], [4, 4])
     assert not caplog.text
     assert cached(5, 6) is cached(5, 6) is not cached(7, 8)
-    assert caplog.text.count("keeps its arguments in place") == 1
+    assert caplog.text.count("passes its arguments on unchanged") == 1
 
 
 def test_invalidation_by_name_behind_an_unknown_wrapper_is_reported(cache, new_cache, caplog):
@@ -208,7 +269,7 @@ def test_invalidation_by_name_behind_an_unknown_wrapper_is_reported(cache, new_c
     new_cache().cached(reversing(lambda a: [a])).invalidate(a=1)
     assert not caplog.text
     cached.invalidate(a=2, b=1)
-    assert "keeps its arguments in place" in caplog.text
+    assert "passes its arguments on unchanged" in caplog.text
 
 
 def test_object_that_no_field_could_take_is_not_reported_behind_an_unknown_wrapper(cache, caplog):
@@ -234,7 +295,7 @@ def test_default_key_omits_a_supplied_argument_where_no_release_had_a_key(new_ca
 
 def test_wrapper_of_unknown_effect_warns_and_caches_only_clear_calls(cache, caplog):
     cached = cache.cached(key="{user_id}:{page}")(with_hidden_session(orders))
-    assert cached(user_id=7) is cached(user_id=7)
+    assert cached(user_id=7, page=1) is cached(user_id=7, page=1)
     assert not caplog.text
     assert [cached(1, 1), cached(2, 1), cached(3)] == [[1, 1], [2, 1], [3, 1]]
     assert caplog.text.count("are not cached, because a decorator") == 1

@@ -53,6 +53,8 @@ class Cached(_native.Function, Generic[P, R]):
     _tags: list[Template]
     # The templates that the application wrote, and so can spell in an invalidation.
     _written: list[Template]
+    # Those of their parameters that a wrapper supplies if the caller does not.
+    _supplied: set[str]
     # Why no call can be cached, if so.
     _obstacle: str | None
     # The parameters that identify a result. With a key function, these are the tags'.
@@ -101,7 +103,9 @@ class Cached(_native.Function, Generic[P, R]):
             used = (template := Template("key", text, signature)).parameters
             _claim(table, template, name, function)
         knows_values = signature.knows_defaults or used.isdisjoint(signature.defaults)
-        is_indirect = callable(key) or moved or obstacle
+        written = [template, *tag_templates] if isinstance(key, str) else tag_templates
+        supplied = {name for it in written for name in it.parameters & signature.supplied}
+        is_indirect = callable(key) or moved or obstacle or supplied
         is_native = signature.knows_positions and knows_values and not is_indirect
         native, is_async = template.native if is_native else None, _signatures.is_async(function)
         self = super().__new__(cls, table.store, native, signature, next(sequence), is_async)
@@ -110,7 +114,7 @@ class Cached(_native.Function, Generic[P, R]):
         )
         self._table, self._ttl, self._is_async, self._signature = table, ttl, is_async, signature
         self._key, self._tags = template, tag_templates
-        self._written = [template, *tag_templates] if isinstance(key, str) else tag_templates
+        self._written, self._supplied = written, supplied
         self._moved, self._obstacle = moved, obstacle
         self._own_arguments = OwnArguments.of(key, tags, signature, own)
         self._key_function = key if callable(key) else None
@@ -198,7 +202,7 @@ class Cached(_native.Function, Generic[P, R]):
         is_unchecked = not self._signature.knows_positions and self._key not in self._written
         positional = self._signature.positional
         if is_unchecked and len(positional) > 1 and kwargs.keys() & positional:
-            self._warn_of_places()
+            self._warn_of_wrapper()
         return named | kwargs
 
     def _load(
@@ -212,7 +216,9 @@ class Cached(_native.Function, Generic[P, R]):
         """Called by the base class for a miss, a coroutine function or a key that it lacks."""
         args, kwargs = args if instance is None else (instance, *args), kwargs or {}
         if self._own_arguments and self._own_arguments.had_other_texts(args, kwargs):
-            return self._call_uncached(args, kwargs, OwnArguments.REASON)
+            return self._call_uncached(args, kwargs, _moved_keys.TAKES_OWN)
+        if self._supplied and self._supplied - {*self._signature.positional[: len(args)], *kwargs}:
+            return self._call_uncached(args, kwargs, _moved_keys.SUPPLIES)
         if key is None:
             if not (identity := self._identify(args, kwargs, owner)):
                 return self._call_uncached(args, kwargs, self._obstacle)
@@ -268,18 +274,17 @@ class Cached(_native.Function, Generic[P, R]):
         )
         return result
 
-    def _warn_of_places(self) -> None:
+    def _warn_of_wrapper(self) -> None:
+        name = f"{self.__module__}.{getattr(self, '__qualname__', self.__wrapped__)}"
         warn_once(
-            f"Weft cannot tell whether a decorator below `cached` on {self!r} keeps its arguments "
-            "in place; if it does not, invalidations that name a parameter miss: put that "
-            "decorator above `cached`"
+            f"Weft cannot tell whether a decorator below `cached` on {name} passes its arguments "
+            "on unchanged; if it moves or supplies any, calls can share a key or miss "
+            "invalidations, so put it above `cached`"
         )
 
     def _miss(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str, owner: int) -> Miss:
-        if not self._signature.knows_positions:
-            by_position = dict(zip(self._signature.positional, args, strict=False))
-            if any(it.depends_on_order(by_position, kwargs) for it in self._written):
-                self._warn_of_places()
+        if any(template.relies_on_wrapper(args, kwargs) for template in self._written):
+            self._warn_of_wrapper()
         named = (self._signature.bind(args, kwargs, self._used) if self._tags else None) or {}
         self._key.has_marked_value = "\\" in key and ")" in key
         spellings = [template.tags(named) for template in self._tags]

@@ -14,6 +14,8 @@ from ._signatures import Signature
 from ._templates import Template
 
 _REASON = "a decorator below `cached` {}; put that decorator above `cached`"
+SUPPLIES = _REASON.format("supplies a parameter that a template names")
+TAKES_OWN = _REASON.format("takes an argument of its own")
 
 
 class MovedKeys:
@@ -68,8 +70,6 @@ class OwnArguments:
     raised instead, and can now be cached.
     """
 
-    REASON = _REASON.format("takes an argument of its own")
-
     def __init__(self, texts: Sequence[str], callers: Signature, declared: Signature) -> None:
         self._versions = [
             (it.positional, [Template("key", text, it) for text in texts])
@@ -90,7 +90,7 @@ class OwnArguments:
         """Returns whether the call had a key and tags, and one of them would change."""
         try:
             old, new = (
-                [it.native.format(dict(zip(names, args, strict=False)) | kwargs) for it in texts]
+                [it.native.format(kwargs | dict(zip(names, args, strict=False))) for it in texts]
                 for names, texts in self._versions
             )
         except (AttributeError, TypeError):
@@ -108,10 +108,10 @@ def obstacle(
     if not callers.is_wrapped or callable(key) or not _fits(texts, declared):
         return None
     if not _fits(texts, callers):
-        return _REASON.format("supplies a parameter that a template names")
+        return SUPPLIES
     # The key lost the last argument, unless callers could omit that.
     if key is None and len(ours) > len(theirs) and declared.defaults.keys() >= {*theirs[-1:]}:
-        return OwnArguments.REASON
+        return TAKES_OWN
     return _REASON.format("reorders its arguments") if key is not None and is_reordered else None
 
 

@@ -33,6 +33,8 @@ class Signature:
         self.knows_positions: bool = inner.knows_positions if inner else True
         # False if a wrapper may supply another value for an argument that the caller omits.
         self.knows_defaults: bool = inner.knows_defaults if inner else True
+        # The parameters for which a wrapper appears to do so.
+        self.supplied: set[str] = {*inner.supplied} if inner else set()
         self.ignores_other_keywords = self.has_kwargs
         self.positional_max = sys.maxsize if self.has_args else len(self.positional)
 
@@ -185,17 +187,21 @@ def _of_wrapper(wrapper: FunctionType, wrapped: object, inner: Signature) -> Sig
     bare.__kwdefaults__ = wrapper.__kwdefaults__
     own = Signature(_declared(bare))
     count = _wrappers.leading_arguments(wrapper, wrapped) if own.has_args else len(inner.positional)
-    # The positions that an unknown wrapper could fill must stay in the signature.
-    if count is None or not inner.knows_positions:
-        return _unknown(inner)
     head = inner.positional[:count]
     has_other_names = any(name not in inner.parameters for name in own.positional)
-    if has_other_names and any(name not in own.parameters for name in head):
-        return _unknown(inner)
-    signature = Signature(_merge(own, inner, head), inner)
-    signature.knows_defaults &= _wrappers.keeps_keywords(wrapper) and all(
-        signature.defaults.get(name, value) is value for name, value in own.defaults.items()
-    )
+    is_renamed = has_other_names and any(name not in own.parameters for name in head)
+    # The positions that an unknown wrapper could fill must stay in the signature.
+    if count is None or not inner.knows_positions or is_renamed:
+        signature = _unknown(inner)
+    else:
+        signature = Signature(_merge(own, inner, head), inner)
+        signature.knows_defaults &= _wrappers.keeps_keywords(wrapper) and all(
+            signature.defaults.get(name, value) is value for name, value in own.defaults.items()
+        )
+    # Without `*args` or `**kwargs`, the wrapper alone decides on the parameters that it lacks.
+    reached = _wrappers.texts(wrapper) if own.has_args or own.has_kwargs else {*inner.parameters}
+    signature.supplied |= reached - own.parameters.keys()
+    signature.supplied |= {name for name, value in own.defaults.items() if value is None}
     return signature
 
 

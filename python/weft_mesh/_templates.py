@@ -38,7 +38,7 @@ class Template:
             prefix, fields = _parse(text, signature)
         except ValueError as error:
             raise ValueError(f"invalid {role} template {text!r}: {error}") from None
-        self.text, self._defaults = text, signature.defaults
+        self.text, self._signature = text, signature
         # Whether the latest miss had a value such as a float, whose text begins with a backslash.
         self.has_marked_value = False
         self.parameters = {field.parameter for field in fields}
@@ -52,17 +52,26 @@ class Template:
     def tags(self, named: dict[str, Any]) -> list[str]:
         """Returns the tag's text, and also what an f-string gives for the same arguments."""
         text = _keys.check_tag(self.native.format(named)[0])
-        plain = self.text.format_map(self._defaults | named)
+        plain = self.text.format_map(self._signature.defaults | named)
         # No invalidation can name a text of another size.
         return [text, plain] if 1 <= len(plain.encode()) <= _keys.TAG_BYTES_MAX else [text]
 
-    def depends_on_order(self, by_position: dict[str, Any], kwargs: dict[str, Any]) -> bool:
-        """Returns whether a field would take another of the positional arguments as a new text."""
-        named, texts = by_position | kwargs, set()
-        for name, value in itertools.product(
-            self.parameters & {*by_position}, by_position.values()
-        ):
-            # The value may not suit the field.
+    def relies_on_wrapper(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+        """Returns whether a wrapper of unknown effect could give a field another value."""
+        signature = self._signature
+        if signature.knows_defaults and signature.knows_positions:
+            return False
+        by_position = dict(zip(signature.positional, args, strict=False))
+        if not self.parameters.issubset(named := by_position | kwargs):
+            return True
+        if signature.knows_positions or not (movable := self.parameters & by_position.keys()):
+            return False
+        following = signature.positional[len(args) :]
+        if following and following[0] not in kwargs and movable - {"self", "cls"}:
+            return True
+        texts = set()
+        for name, value in itertools.product(movable, args):
+            # Another argument may not suit the field, and then cannot have been meant for it.
             with contextlib.suppress(Exception):
                 texts.add(self.native.format(named | {name: value})[0])
         return len(texts) > 1

@@ -44,6 +44,12 @@ def keeps_keywords(wrapper: FunctionType) -> bool:
     )
 
 
+def texts(wrapper: FunctionType) -> set[str]:
+    """Returns the wrapper's constant strings, which include the keywords of its calls."""
+    groups = (it if isinstance(it, tuple) else (it,) for it in wrapper.__code__.co_consts)
+    return {it for group in groups for it in group if isinstance(it, str)}
+
+
 def _steps(function: FunctionType) -> list[_Step]:
     """Returns the instructions, with one name for all loads of variables, and one for stores."""
     steps: list[_Step] = []
