@@ -82,7 +82,7 @@ async fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metadata_converges_despite_loss() {
     let nodes = (0..5).map(|n| start(n, &[("role", "web"), ("zone", &format!("z{n}"))])).collect();
     let net = Net::new(nodes, 20);
@@ -104,7 +104,7 @@ async fn metadata_converges_despite_loss() {
     net.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metadata_larger_than_one_message_is_replicated() {
     let net = Net::new(vec![start(0, &[]), start(1, &[])], 1);
     let mut random = 1_u64;
@@ -127,7 +127,7 @@ async fn metadata_larger_than_one_message_is_replicated() {
     net.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn malformed_input_is_counted_and_ignored() {
     let net = Net::new(vec![start(0, &[("role", "a")]), start(1, &[("role", "b")])], 0);
     net.nodes[0].contact(addr(1));
@@ -154,7 +154,7 @@ async fn malformed_input_is_counted_and_ignored() {
     net.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn chitchat_restarts_after_a_panic() {
     use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
     static MUST_PANIC: AtomicBool = AtomicBool::new(false);
@@ -186,7 +186,7 @@ async fn chitchat_restarts_after_a_panic() {
     net.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn messages_that_would_panic_do_not_reach_chitchat() {
     let net = Net::new(vec![start(0, &[("role", "a")]), start(1, &[])], 0);
     net.nodes[0].contact(addr(1));
@@ -211,7 +211,7 @@ async fn messages_that_would_panic_do_not_reach_chitchat() {
     net.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metadata_does_not_cross_clusters() {
     let other = DirectoryConfig {
         node_id: "node-1".to_owned(),
@@ -231,7 +231,7 @@ async fn metadata_does_not_cross_clusters() {
     net.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metadata_and_queue_limits_are_enforced() {
     let node = start(0, &[]);
     assert!(matches!(node.set("", "x"), Err(InvalidFact::Key { .. })));
