@@ -7,7 +7,7 @@
 #   4. The tutorial's project builds, created with the tutorial's own commands.
 #   5. The Python package works when installed from the git URL.
 #
-# It checks the last commit. Builds are unoptimised, and still take about 15 minutes on two cores.
+# It checks the last commit. Builds are unoptimised, and still take about an hour of processor time.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
