@@ -41,14 +41,19 @@ export function result<T>(request: IDBRequest): Promise<T> {
 export function openDatabase(name: string): Promise<IDBDatabase> {
   return withTimeout("IndexedDB", TIMEOUT_MS, async () => {
     const request = indexedDB.open(name, FORMAT);
-    // A full quota admits new tables but no rows, so `writeState` moves the writes of format 1.
+    let upgrade: IDBTransaction | null | undefined;
+    // A full quota admits no rows, so `writeState` moves the writes of format 1.
     request.onupgradeneeded = ({ oldVersion }) => {
+      upgrade = request.transaction;
       if (!oldVersion) {
         request.result.createObjectStore("rows").createIndex("dropAt", "dropAt");
       }
       request.result.createObjectStore("writes").createIndex("seq", "seq");
     };
-    const database = await result<IDBDatabase>(request);
+    const database = await result<IDBDatabase>(request).catch((error: Error) => {
+      // The request reports only that the upgrade was aborted.
+      throw upgrade?.error ?? error;
+    });
     database.onversionchange = () => database.close();
     return database;
   });
@@ -152,10 +157,25 @@ export function writeState<V>([rows, table]: Tables, state: State<V>, before?: S
   rows.put({ ...state, writes: undefined }, STATE_KEY);
 }
 
-/** Deletes the entries and keeps the state. A full quota admits a transaction that only deletes. */
-export function deleteEntries(database: IDBDatabase): Promise<unknown> {
-  // All strings sort after the state's key.
-  return transact(database, "relaxed", ([rows]) => result(rows.delete(IDBKeyRange.lowerBound(""))));
+/** Deletes the entries in any format, and keeps the state. Returns whether it could try. */
+export function deleteEntries(name: string): Promise<boolean> {
+  return withTimeout("IndexedDB", TIMEOUT_MS, async () => {
+    const request = indexedDB.open(name);
+    request.onupgradeneeded = () => request.transaction!.abort();
+    const database = await result<IDBDatabase>(request);
+    const remove = (): Promise<unknown> =>
+      new Promise((resolve) => {
+        const transaction = database.transaction("rows", "readwrite");
+        // All strings sort after the state's key.
+        transaction.objectStore("rows").delete(IDBKeyRange.lowerBound(""));
+        transaction.oncomplete = transaction.onabort = resolve;
+      });
+    // Firefox needs space even to delete, except in the transaction that follows a quota error.
+    await remove()
+      .then(remove)
+      .finally(() => database.close());
+    return true;
+  }).catch(() => false);
 }
 
 export function isQuotaError(error: unknown): boolean {

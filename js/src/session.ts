@@ -151,8 +151,6 @@ export async function claimSession<V>(
     }
     if (isFull && !isEvicting && hasEntries) {
       isEvicting = true;
-      // Runs after this transaction, whose changes would not fit.
-      deleteEntries(database!).catch(() => undefined);
       throw new DOMException("", "QuotaExceededError");
     }
     writeState(tables, state, stored);
@@ -173,6 +171,10 @@ export async function claimSession<V>(
       database?.close();
       if (isRefused) {
         return refusal;
+      }
+      // Without a database, the upgrade from format 1 may be what does not fit.
+      if (isQuotaError(error) && (isEvicting || !database) && (await deleteEntries(name))) {
+        isEvicting = true;
       }
       const isFreeing = rebuilt ?? isEvicting;
       const state = restart(winner());

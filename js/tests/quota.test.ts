@@ -8,7 +8,7 @@ import { Site, statusOf } from "./support/site.js";
 
 async function startWithQuota(quotaSize: number, place = "on disk"): Promise<Site> {
   const preferences = { "dom.quotaManager.temporaryStorage.fixedLimit": quotaSize / 1_000 };
-  const browser = place === "on disk" ? undefined : await launch();
+  const browser = place.startsWith("on disk") ? undefined : await launch();
   onTestFinished(() => browser?.close());
   const site = await Site.start(browser ?? { newContext: () => launchOnDisk(preferences) });
   if (!IS_FIREFOX) {
@@ -28,13 +28,15 @@ function overfill(page: Page): Promise<void> {
   });
 }
 
-test.each([
+test.for<[string, string, string, number?]>([
   ["this version", "on disk", ""],
   ["fc357ba", "on disk", "fc357ba"],
-  // Playwright opens no private windows in Firefox.
-  ...(IS_FIREFOX ? [] : [["fc357ba", "in a private window", "fc357ba"]]),
-])("quota that %s filled %s evicts entries, and keeps writes", async (_, place, commit) => {
-  const site = await startWithQuota(8e6, place);
+  // Playwright opens no private windows in Firefox. There, this quota leaves no room for a table.
+  IS_FIREFOX
+    ? ["fc357ba", "on disk to the last page", "fc357ba", 2_024_000]
+    : ["fc357ba", "in a private window", "fc357ba"],
+])("quota that %s filled %s evicts entries, and keeps writes", async ([, place, commit, size]) => {
+  const site = await startWithQuota(size ?? 8e6, place);
   const before = await site.tab(commit);
   await before.evaluate(() => store.mutate("a", "kept"));
   await overfill(before);
