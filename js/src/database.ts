@@ -157,7 +157,10 @@ export function writeState<V>([rows, table]: Tables, state: State<V>, before?: S
   rows.put({ ...state, writes: undefined }, STATE_KEY);
 }
 
-/** Deletes the entries in any format, and keeps the state. Returns whether it could try. */
+/**
+ * Tries to delete the entries of a database of either format, and keeps the state. Returns `false`
+ * if the database is missing or unusable. `true` does not promise that there is room now.
+ */
 export function deleteEntries(name: string): Promise<boolean> {
   return withTimeout("IndexedDB", TIMEOUT_MS, async () => {
     const request = indexedDB.open(name);

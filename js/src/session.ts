@@ -150,6 +150,7 @@ export async function claimSession<V>(
       throw new DOMException("", "QuotaExceededError");
     }
     if (isFull && !isEvicting && hasEntries) {
+      // The loop below deletes the entries, and then repeats this transaction.
       isEvicting = true;
       throw new DOMException("", "QuotaExceededError");
     }

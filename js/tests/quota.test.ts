@@ -31,7 +31,8 @@ function overfill(page: Page): Promise<void> {
 test.for<[string, string, string, number?]>([
   ["this version", "on disk", ""],
   ["fc357ba", "on disk", "fc357ba"],
-  // Playwright opens no private windows in Firefox. There, this quota leaves no room for a table.
+  // In Firefox, this quota leaves no room to upgrade the database. Playwright opens private windows
+  // only in Chromium.
   IS_FIREFOX
     ? ["fc357ba", "on disk to the last page", "fc357ba", 2_024_000]
     : ["fc357ba", "in a private window", "fc357ba"],
