@@ -89,7 +89,7 @@ spec:
       containers:
         - name: weft
           # Push the image to your registry and name it here; see docs/operations/install.md.
-          image: weft:0.1.2
+          image: weft:0.1.3
           args: ["agent"]
           env:
             - name: POD_IP

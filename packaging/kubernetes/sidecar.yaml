@@ -53,7 +53,7 @@ spec:
         # Requires Kubernetes 1.29 or later.
         - name: weft
           # Push the image to your registry and name it here; see docs/operations/install.md.
-          image: weft:0.1.2
+          image: weft:0.1.3
           restartPolicy: Always
           args: ["agent"]
           env:
