@@ -18,6 +18,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let copy: u8 = std::env::args().nth(1).ok_or("pass a copy number: 1, 2 or 3")?.parse()?;
     fs::create_dir_all("data").await?;
 
+    // Show Weft's log, which says why a copy cannot join.
+    tracing_subscriber::fmt().init();
     // Join the other copies. `WEFT_*` variables configure the mesh, and one host needs none.
     let mesh = Mesh::builder("tutorial").name(format!("web-{copy}")).env().start().await?;
     mesh.ready().await;

@@ -25,6 +25,12 @@ pub(crate) enum Bug {
     IgnoresToken,
     /// A watch delivers batches in arrival order instead of sequence order.
     SkipsOrdering,
+    /// A peer that has met no other keeps its cached values.
+    CachesUnjoined,
+    /// A new peer keeps its cached values although every seed that its name lists has left.
+    TrustsOldNames,
+    /// A peer looks for others only on the ports that the node retries.
+    SkipsSweep,
 
     // In replicas.
     /// Adds unrecoverable records to the causal context.

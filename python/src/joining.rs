@@ -1,8 +1,9 @@
-//! The thread `weft-python`, which decides when a process may cache, and keeps its seeds current.
+//! The thread `weft-python`, which decides when a process may cache, and contacts its siblings.
 //!
 //! A process that cached before the others knew it would miss their invalidations for a while, and
 //! one that never reaches them would miss all.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -13,7 +14,6 @@ use weft::status::Status;
 use crate::peer::{Peer, lock};
 use crate::process::{self, Level, log};
 use crate::roster::{Sibling, Stage};
-use crate::seeds::Hosts;
 
 /// The namespace of the record that a joining process has the others acknowledge.
 const GREETING_NAMESPACE: &str = "weft.python";
@@ -30,13 +30,10 @@ const WARNING_DELAY: Duration = Duration::from_secs(3);
 const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a sibling that is not a live member, and not known to be stopped.
 const SIBLING_TIMEOUT: Duration = Duration::from_secs(5);
-const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval between lookups while no other host is a member.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long one step of the sweep over the seeds' ports lasts at least.
-const SWEEP_STEP_MIN: Duration = Duration::from_millis(50);
+/// How long the first process waits for responses to its first multicast hellos.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Siblings to contact directly. They introduce the rest.
-const LOCAL_SEEDS_MAX: usize = 64;
+const CONTACTS_MAX: usize = 64;
 
 struct Joining {
     peer: Arc<Peer>,
@@ -45,12 +42,8 @@ struct Joining {
     met_at: Option<Instant>,
     /// The number of requests for another host's members, which go to each of its peers in turn.
     requests: usize,
-    seed_hosts: Hosts,
-    /// The step of the sweep, and when it began.
-    sweep: (usize, Instant),
-    resolved_at: Option<Instant>,
-    /// The seeds last passed to `Mesh::set_seeds`.
-    seeds: Vec<String>,
+    /// The addresses last passed to `Mesh::set_siblings`.
+    contacts: Vec<SocketAddr>,
     /// The slots of the suspended siblings that this process joins without.
     excused: Vec<u32>,
     has_greeted: bool,
@@ -63,10 +56,7 @@ pub(crate) fn spawn(peer: Arc<Peer>) -> io::Result<()> {
         started_at: Instant::now(),
         met_at: None,
         requests: 0,
-        seed_hosts: Hosts::default(),
-        sweep: (0, Instant::now()),
-        resolved_at: None,
-        seeds: peer.plan.seeds.clone(),
+        contacts: Vec::new(),
         excused: Vec::new(),
         has_greeted: false,
         has_warned: false,
@@ -87,7 +77,7 @@ impl Joining {
             if must_leave || !self.peer.mesh.is_running() {
                 break;
             }
-            self.update_seeds();
+            self.update_contacts();
             if !self.peer.is_ready() {
                 let outcome = self.check().and_then(|()| self.peer.become_ready());
                 self.report(outcome);
@@ -98,20 +88,9 @@ impl Joining {
         self.peer.leave();
     }
 
-    fn update_seeds(&mut self) {
-        let is_searching = self.remote_members().is_empty();
-        let interval = if is_searching { SEARCH_INTERVAL } else { RESOLVE_INTERVAL };
-        if self.resolved_at.is_none_or(|at| at.elapsed() >= interval) {
-            self.seed_hosts = Hosts::resolve(&self.peer.plan.seeds);
-            self.resolved_at = Some(Instant::now());
-        }
-        let (step, began_at) = self.sweep;
-        if began_at.elapsed() >= SWEEP_STEP_MIN {
-            self.sweep = (step.wrapping_add(1), Instant::now());
-        }
-        let remote = self.seed_hosts.seeds(is_searching.then_some(self.sweep.0));
-        // Later siblings contact this process, and a seed that has exited would delay its leave.
-        // An excused sibling may never have heard of this process, so it stays a seed.
+    fn update_contacts(&mut self) {
+        // Later siblings contact this process, and one that has exited would delay its leave.
+        // An excused sibling may never have heard of this process, so it stays a contact.
         let local = self.peer.with_roster(|roster| {
             if self.peer.is_ready() && self.excused.is_empty() {
                 return Ok(Vec::new());
@@ -123,10 +102,10 @@ impl Joining {
             }
             Ok(Vec::from_iter(siblings.iter().filter_map(|sibling| roster.address(sibling.slot))))
         });
-        let local = local.iter().flatten().take(LOCAL_SEEDS_MAX).map(ToString::to_string);
-        let seeds: Vec<String> = local.chain(remote).collect();
-        if seeds != self.seeds && block_on(self.peer.mesh.set_seeds(&seeds)).is_ok() {
-            self.seeds = seeds;
+        let contacts: Vec<_> = local.into_iter().flatten().take(CONTACTS_MAX).collect();
+        if contacts != self.contacts {
+            block_on(self.peer.mesh.set_siblings(contacts.clone()));
+            self.contacts = contacts;
         }
     }
 
@@ -170,7 +149,7 @@ impl Joining {
             let mut known = self.peer.mesh.members();
             known.retain(|member| self.peer.slot_of(&member.name) == Some(sibling.slot));
             // With configured keys, an unknown sibling may be running with another key.
-            let has_same_key = !known.is_empty() || self.peer.plan.first_port.is_none();
+            let has_same_key = !known.is_empty() || !self.peer.plan.is_networked;
             has_same_key && !known.iter().any(|member| member.state.is_live())
         };
         sibling.is_stopped() || (self.started_at.elapsed() >= SIBLING_TIMEOUT && is_down())
@@ -205,7 +184,8 @@ impl Joining {
     fn check_seeds(&self, status: &Status) -> Result<(), String> {
         let peer = &self.peer;
         let caching = peer.with_roster(|roster| roster.siblings(Stage::Caching))?;
-        if peer.plan.seeds.is_empty()
+        let awaits_group = status.multicast.is_some() && self.started_at.elapsed() < GROUP_TIMEOUT;
+        if peer.plan.seeds.is_empty() && !awaits_group
             || !self.remote_members().is_empty()
             || caching.iter().any(|sibling| !self.excused.contains(&sibling.slot))
         {
@@ -214,19 +194,13 @@ impl Joining {
         if let Some(reason) = &status.shut_out {
             return Err(reason.clone());
         }
-        if self.started_at.elapsed() >= SEED_TIMEOUT
-            && self.seed_hosts.include_local(status.addr.port())
-        {
-            let message = "no other host has responded, so this seed host caches on its own; unless \
-                           it is the first, check the seeds, the key and the firewall";
-            log(Level::Warning, message.to_owned());
+        let cause = peer.mesh.silence().map(|cause| format!(": {cause}")).unwrap_or_default();
+        if self.started_at.elapsed() >= SEED_TIMEOUT && peer.mesh.is_seed() {
+            let message = "no other host has responded, so this seed host caches on its own";
+            log(Level::Warning, format!("{message}{cause}"));
             return Ok(());
         }
-        Err(format!(
-            "no seed has responded ({}); check the addresses, the key, the cluster name and the \
-             firewall",
-            peer.plan.seeds.join(", ")
-        ))
+        Err(format!("no seed has responded ({}){cause}", peer.plan.seeds.join(", ")))
     }
 
     fn report(&mut self, outcome: Result<(), String>) {

@@ -1,6 +1,6 @@
 //! The native module of the Python package, `weft_mesh._native`.
 //!
-//! It has the hit path and the process's peer. Settings and loads are in Python, and
+//! It has the hit path, the parsers of settings and the process's peer. Loads are in Python, and
 //! `weft_mesh/_native.pyi` describes the interface between the two.
 //!
 //! No thread of Weft enters the interpreter. Removed values and log events wait in the queues of
@@ -20,7 +20,7 @@ mod process;
 mod raw;
 mod register;
 mod roster;
-mod seeds;
+mod settings;
 
 use pyo3::prelude::*;
 
@@ -56,5 +56,7 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(pending::sleep, module)?)?;
     module.add_function(wrap_pyfunction!(roster::digest, module)?)?;
     module.add_function(wrap_pyfunction!(roster::roster_addresses, module)?)?;
-    module.add_function(wrap_pyfunction!(seeds::check_seed, module)?)
+    module.add_function(wrap_pyfunction!(settings::trim_variable, module)?)?;
+    module.add_function(wrap_pyfunction!(settings::parse_setting, module)?)?;
+    module.add_function(wrap_pyfunction!(settings::read_keys, module)?)
 }

@@ -1,7 +1,7 @@
 //! A process's peer: its start, its waits for other peers, and its end.
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -13,13 +13,13 @@ use pollster::block_on;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use weft::invalidation::AckError;
-use weft::mesh::{BindError, HorizonPolicy};
+use weft::mesh::HorizonPolicy;
 use weft::{Key, Mesh, StartError};
 
 use crate::process::{Level, log};
 use crate::register::{Register, Relative};
 use crate::roster::{Roster, Sibling, Stage};
-use crate::{MeshError, raw, seeds};
+use crate::{MeshError, raw};
 
 /// Every worker has a repair log. This holds several hundred thousand invalidations.
 const LOG_BYTES: usize = 4 * 1024 * 1024;
@@ -33,8 +33,8 @@ pub(crate) struct Plan {
     name_prefix: String,
     keys: Vec<String>,
     pub(crate) seeds: Vec<String>,
-    ip: String,
-    pub(crate) first_port: Option<u16>,
+    pub(crate) is_networked: bool,
+    bind: Option<(String, Option<u16>)>,
     advertise: Option<String>,
     is_strict: bool,
     pub(crate) leaves_after_fork: bool,
@@ -67,13 +67,7 @@ impl Peer {
         let unusable =
             |error| MeshError::new_err(format!("cannot use {}: {error}", plan.roster.display()));
         let roster = Roster::enter(&plan.roster).map_err(unusable)?;
-        let (mesh, port) = plan.start_mesh(&roster)?;
-        let ip = match plan.ip.parse()? {
-            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
-            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
-            ip => ip,
-        };
-        let address = SocketAddr::new(ip, port);
+        let (mesh, address) = plan.start_mesh(&roster)?;
         roster.listen_at(address).map_err(unusable)?;
         let is_only_process = roster.siblings(Stage::Listening).map_err(unusable)?.is_empty();
         // Registers only serve warnings, so an unusable one does not stop the peer.
@@ -92,7 +86,7 @@ impl Peer {
             problem: Mutex::new("this process is still joining".to_owned()),
             plan,
         };
-        if is_only_process && peer.plan.seeds.is_empty() {
+        if is_only_process && peer.plan.seeds.is_empty() && peer.mesh.status().multicast.is_none() {
             peer.become_ready().map_err(MeshError::new_err)?;
         }
         Ok(peer)
@@ -256,8 +250,8 @@ impl Peer {
 
 impl Plan {
     /// Starts a peer on a free port, preferably that of the slot's last process. With the same name
-    /// and address, it replaces a killed one at once.
-    fn start_mesh(&self, roster: &Roster) -> PyResult<(Mesh, u16)> {
+    /// and address, it replaces a killed one at once. Also returns its address for its siblings.
+    fn start_mesh(&self, roster: &Roster) -> PyResult<(Mesh, SocketAddr)> {
         let policy = if self.is_strict { HorizonPolicy::Strict } else { HorizonPolicy::Available };
         let mut builder = Mesh::builder(&self.cluster)
             .name(format!("{}{}", self.name_prefix, roster.slot))
@@ -274,28 +268,28 @@ impl Plan {
         if let Some(ip) = &self.advertise {
             builder = builder.advertise(SocketAddr::new(ip.parse()?, 0));
         }
-        let ports =
-            self.first_port.map_or(0..=0, |first| first..=first.saturating_add(seeds::PORTS - 1));
-        let last = roster.address(roster.slot).map(|address| address.port());
-        let last = last.filter(|port| self.first_port.is_none() || ports.contains(port));
-        for port in last.into_iter().chain(ports.clone()) {
-            match block_on(builder.clone().bind(SocketAddr::new(self.ip.parse()?, port)).start()) {
-                Ok(mesh) => {
-                    block_on(mesh.refresh());
-                    let port = mesh.status().addr.port();
-                    return Ok((mesh, port));
-                }
-                Err(StartError::Bind(BindError::InUse { .. })) => {}
-                Err(error) => return Err(MeshError::new_err(error.to_string())),
-            }
+        let bind: Option<(IpAddr, _)> = match &self.bind {
+            Some((ip, port)) => Some((ip.parse()?, *port)),
+            None => (!self.is_networked).then_some((Ipv4Addr::LOCALHOST.into(), Some(0))),
+        };
+        let last_port = roster.address(roster.slot).map(|address| address.port());
+        let builder = builder.worker_env(self.is_networked).place_worker(bind, last_port);
+        let mesh = block_on(builder.start()).map_err(|error| match error {
+            StartError::Insecure(_) => PyValueError::new_err(
+                "WEFT_KEY_FILE is missing, and a mesh of several hosts needs it; create a key with \
+                 `openssl rand -hex 32`, and copy that file to each host",
+            ),
+            error => MeshError::new_err(error.to_string()),
+        })?;
+        block_on(mesh.refresh());
+        let mut address = mesh.status().addr;
+        match bind {
+            Some((ip, _)) if !ip.is_unspecified() => address.set_ip(ip),
+            // The host's other addresses can change.
+            _ if !address.ip().is_loopback() => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+            _ => {}
         }
-        Err(MeshError::new_err(format!(
-            "UDP ports {} to {} of {} are all in use; run fewer processes, or set WEFT_BIND to the \
-             start of another range",
-            ports.start(),
-            ports.end(),
-            self.ip
-        )))
+        Ok((mesh, address))
     }
 }
 

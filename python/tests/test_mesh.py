@@ -245,8 +245,10 @@ def test_process_that_cannot_join_says_why_and_does_not_cache(start, hosts, tmp_
     for process in pair:
         eventually(lambda it=process: it("is_caching()") or "not caching until" in it.log())
     assert [process("is_caching()") for process in pair] == [False, False]
+    cause = "has another key" if fault == "key" else "no seed answers"
+    eventually(lambda: cause in pair[0]("weft.status().problem"))
     pair[0]("user.invalidate(1)")
-    with pytest.raises(RemoteError, match=r"MeshError: .*(seed|key)"):
+    with pytest.raises(RemoteError, match=f"MeshError: .*{cause}"):
         pair[0]("weft.flush(0.1)")
     if fault == "key":
         seed.exit()

@@ -51,7 +51,7 @@ def test_misplaced_decorator_arguments_are_explained(cache):
     ("name", "value"),
     [
         ("cluster", "my shop"),
-        *[("seed", value) for value in ("udp://a", "a:0", "a b", ",", "file:seeds")],
+        *[("seed", value) for value in ("udp://a", "a:0", "a b", ",", "file:")],
         ("key_file", "/nonexistent/key"),
         *[("bind", value) for value in ("host:1", ":70000", "127.0.0.1:0")],
         *[("advertise", value) for value in ("0.0.0.0", "127.0.0.1:1")],
@@ -66,6 +66,33 @@ def test_bad_setting_is_named_by_its_source(monkeypatch, new_cache, name, value)
     for use in (new_cache, lambda: cache.get_or_load("key", int)):
         with pytest.raises(ValueError, match=f"invalid WEFT_{name.upper()}: "):
             use()
+
+
+@pytest.mark.parametrize(
+    ("text", "ip", "port"),
+    [
+        ("10.0.0.5", "10.0.0.5", None),
+        ("localhost", "127.0.0.1", None),
+        ("2001:db8::1", "2001:db8::1", None),
+        ("[::]", "::", None),
+        ("[::1]:7950", "::1", 7950),
+        (":7950", "0.0.0.0", 7950),
+        ("7950", "127.0.0.1", 7950),
+    ],
+)
+def test_bind_keeps_the_form_that_names_the_runtime_directory(text, ip, port):
+    address, first_port = _settings.read({"bind": text}).bind
+    assert (str(address), first_port) == (ip, port)
+
+
+def test_variable_that_is_not_obeyed_is_named_and_changes_nothing(monkeypatch, cache):
+    ignored = {"MIN_MEMBERS": "2", "SEEDS": "a", "ZONE": "a b", "MULTICAST": "239.1.1.1:7946"}
+    for name, value in (ignored | {"REGION": "eu", "BROKER": "off", "HTTP": "off"}).items():
+        monkeypatch.setenv(f"WEFT_{name}", value)
+    assert weft.ready()
+    [warning] = [it for it in weft.status().warnings if it.startswith("ignoring")]
+    assert all(f"WEFT_{name}" in warning for name in ignored), warning
+    assert not any(name in warning for name in ("REGION", "BROKER", "HTTP")), warning
 
 
 def test_other_hosts_need_a_key(cache):
@@ -95,12 +122,12 @@ def test_key_file_is_read_as_people_save_it(key_file, encoding, newline):
 def test_unusable_key_file_is_explained_without_its_content(key_file, tmp_path):
     os.mkfifo(tmp_path / "pipe", 0o600)
     for path, content, mode, message in [
-        (key_file, f"\n{KEY}0", 0o600, "line 2 is not 64 hexadecimal digits"),
-        (key_file, "", 0o600, "found 0"),
-        (key_file, f"{KEY}\n{KEY}", 0o600, "different keys"),
+        (key_file, f"\n{KEY}0", 0o600, "line 2: .* 64 hexadecimal digits"),
+        (key_file, "", 0o600, "contains no key"),
+        (key_file, f"{KEY}\n{KEY}", 0o600, "already in the keyring"),
         (key_file, KEY, 0o644, "chmod 600"),
         (tmp_path / "pipe", "", 0o600, "not a regular file"),
-        (KEY, "", 0o600, "a key, not a path"),
+        (KEY, "", 0o600, "looks like a secret"),
     ]:
         key_file.write_text(content)
         key_file.chmod(mode)

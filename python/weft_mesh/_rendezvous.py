@@ -1,7 +1,6 @@
 """Prepares the private directory in which an application's processes on one host meet."""
 
 import contextlib
-import ipaddress
 import os
 import re
 import stat
@@ -11,12 +10,10 @@ from pathlib import Path
 
 from . import _native
 from ._native import MeshError
-from ._settings import IpAddress, Settings
+from ._settings import Settings
 
 # The agent's default, so that one without `--cluster` can be a seed.
 DEFAULT_CLUSTER = "weft"
-# Workers leave 7946 to the host's agent.
-FIRST_PORT = 7947
 KEY = "key"
 ROSTER = "roster-v1"
 REGISTER = "meshes-v1"
@@ -36,9 +33,9 @@ class Plan:
     name_prefix: str
     keys: tuple[str, ...] = field(repr=False)
     seeds: tuple[str, ...]
-    ip: str
-    # None lets the system choose a port.
-    first_port: int | None
+    # Without settings, the processes meet on loopback, and the system chooses their ports.
+    is_networked: bool
+    bind: tuple[str, int | None] | None
     advertise: str | None
     is_strict: bool
     # To reload, the master of uWSGI closes every descriptor without running any exit hook.
@@ -59,17 +56,7 @@ class Plan:
 
 
 def plan(settings: Settings, project: Path) -> Plan:
-    """Creates the directory if necessary.
-
-    Raises ValueError if the settings contradict each other, and MeshError if the directory is
-    unusable.
-    """
-    ip, port = settings.bind or (_default_ip(settings), None)
-    if not (ip.is_loopback or settings.key):
-        raise ValueError(
-            "WEFT_KEY_FILE is missing, and a mesh of several hosts needs it; create a key with "
-            "`openssl rand -hex 32`, and copy that file to each host"
-        )
+    """Creates the directory if necessary. Raises MeshError if it is unusable."""
     directory = directory_of(settings, project)
     try:
         for path in (directory.parent, directory):
@@ -91,9 +78,9 @@ def plan(settings: Settings, project: Path) -> Plan:
         name_prefix=f"{host}-py-{token}-",
         keys=settings.key if settings.is_networked else (local_key,),
         seeds=settings.seed,
-        ip=_text(ip),
-        first_port=(port or FIRST_PORT) if settings.is_networked else None,
-        advertise=_text(settings.advertise) if settings.advertise else None,
+        is_networked=settings.is_networked,
+        bind=(str(settings.bind[0]), settings.bind[1]) if settings.bind else None,
+        advertise=str(settings.advertise) if settings.advertise else None,
         is_strict=settings.horizon == "strict",
         leaves_after_fork=getattr(sys.modules.get("uwsgi"), "masterpid", int)() == os.getpid(),
         roster=str(directory / ROSTER),
@@ -173,22 +160,6 @@ def _registers(user_directory: Path) -> tuple[tuple[str, bool, bool], ...]:
             if path.name.startswith("weft-") and path.suffix == f".{REGISTER}":
                 found.setdefault(path, (False, True))
     return tuple((str(path), *kind) for path, kind in found.items())[:_REGISTERS_MAX]
-
-
-def _text(ip: IpAddress) -> str:
-    """Omits the zone of an IPv6 address, which the native module does not use."""
-    return str(ip).partition("%")[0]
-
-
-def _default_ip(settings: Settings) -> IpAddress:
-    """Returns loopback, unless another host may be involved."""
-    hosts = [_native.check_seed(seed) for seed in settings.seed]
-    is_local = all(re.fullmatch(r"localhost|127\.[0-9.]+", host) for host in hosts)
-    if is_local and not settings.advertise and (hosts or not settings.key):
-        return ipaddress.ip_address("127.0.0.1")
-    if any(":" in host for host in hosts):
-        return ipaddress.ip_address("::1" if set(hosts) == {"::1"} else "::")
-    return ipaddress.ip_address("0.0.0.0")
 
 
 def _make_private(path: Path) -> None:

@@ -90,7 +90,7 @@ def _describe(settings: Settings, plan: Plan, project: Path) -> str:
         "CLUSTER": settings.cluster,
         "KEY_FILE": settings.key_file,
         "KEY": "<hidden>" if settings.key and not settings.key_file else None,
-        "BIND": settings.bind and f"{plan.ip}:{plan.first_port}",
+        "BIND": ":".join(str(part) for part in settings.bind or () if part),
         "ADVERTISE": settings.advertise,
         "RUNTIME_DIR": settings.runtime_dir,
         "SEED": ",".join(settings.seed),

@@ -24,6 +24,7 @@ mod strong;
 #[cfg(test)]
 mod tests;
 
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, OnceLock};
 use std::task::Waker;
@@ -650,6 +651,33 @@ impl Mesh {
             running.set_seeds(specs).await;
         }
         Ok(())
+    }
+
+    /// Replaces the addresses of this application's other processes on this host. They are contacted
+    /// like seeds, but do not count as having joined the other hosts. Not part of the public API.
+    #[doc(hidden)]
+    pub async fn set_siblings(&self, addrs: Vec<SocketAddr>) {
+        if let Some(running) = &self.inner.running {
+            if !addrs.is_empty() {
+                self.inner.readiness.expect_peers();
+            }
+            running.set_siblings(addrs).await;
+        }
+    }
+
+    /// Returns whether one of the seeds stands for this peer. Not part of the public API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_seed(&self) -> bool {
+        self.view().is_some_and(|view| view.is_seed)
+    }
+
+    /// Returns why this peer has no member on another host, with the remedy, if it expects one. Not
+    /// part of the public API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn silence(&self) -> Option<String> {
+        self.view()?.silence.clone()
     }
 
     /// Waits until [`members`](Self::members), [`status`](Self::status) and

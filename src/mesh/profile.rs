@@ -22,9 +22,13 @@ impl Profile {
         if ignored.is_empty() {
             return None;
         }
-        let warning = format!("a {kind} mesh ignores these settings: `{}`", ignored.join("`, `"));
+        Some(Self::log(format!("a {kind} mesh ignores these settings: `{}`", ignored.join("`, `"))))
+    }
+
+    /// Logs a warning and returns it.
+    pub(super) fn log(warning: String) -> String {
         let logged = warning.clone();
         log::warn!("{logged}");
-        Some(warning)
+        warning
     }
 }

@@ -63,6 +63,18 @@ pub enum BindError {
         /// The requested address.
         addr: SocketAddr,
     },
+    /// Every port from which the peer may choose is in use.
+    #[error(
+        "UDP ports {} to {last} of {} are all in use; run fewer processes, or bind another port",
+        first.port(),
+        first.ip()
+    )]
+    AllInUse {
+        /// The address with the first port.
+        first: SocketAddr,
+        /// The last port.
+        last: u16,
+    },
     /// No local interface has the address.
     #[error(
         "cannot bind UDP {addr}: no local interface has this address (available: {interfaces})"

@@ -2,13 +2,10 @@
 //!
 //! A [`MulticastGroup`] is the destination of a multicast send on a [`UdpPort`]. A successful join
 //! does not prove that the network delivers multicast; the protocol layer verifies that per peer.
-//!
-//! The group's port must differ from that of any [`UdpPort`] bound to a wildcard address on the
-//! same host, because that socket would claim the port for all addresses.
 
 use std::{
     io,
-    net::{IpAddr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
 };
 
 use socket2::SockRef;
@@ -106,6 +103,25 @@ pub(crate) struct MulticastPort {
 }
 
 impl MulticastPort {
+    /// Binds the unicast socket of a peer that also joins `group`.
+    ///
+    /// A wildcard address claims its port for every address, so it has to share the group's port
+    /// with the group's sockets. Binding loopback first shows that no other peer has that port.
+    pub(crate) fn bind_unicast(
+        addr: SocketAddr,
+        group: SocketAddr,
+        options: &PortOptions,
+    ) -> Result<UdpPort, BindError> {
+        // A group socket with a wildcard address would take the unicast packets.
+        let shares_port = addr.ip().is_unspecified()
+            && addr.port() == group.port()
+            && !bind_addr(group).ip().is_unspecified();
+        match shares_port.then(|| UdpSocket::bind((Ipv4Addr::LOCALHOST, addr.port()))) {
+            Some(Ok(holder)) => UdpPort::open_beside(&holder, addr, options),
+            _ => UdpPort::bind(addr, options.clone()),
+        }
+    }
+
     /// Selects the interfaces on which to join `group`.
     ///
     /// Each entry of `names` is an interface name or address. If it is empty, all non-loopback

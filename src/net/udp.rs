@@ -6,10 +6,12 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::{
     io,
-    net::{SocketAddr, UdpSocket},
+    net::{Ipv6Addr, SocketAddr, UdpSocket},
     os::fd::AsFd,
     sync::atomic::AtomicBool,
 };
+
+use socket2::SockRef;
 
 use super::{
     arena::RecvArena,
@@ -53,6 +55,26 @@ impl UdpPort {
     /// `[::]` also accepts IPv4.
     pub(crate) fn bind(addr: SocketAddr, options: PortOptions) -> Result<Self, BindError> {
         Self::open(addr, &options, false)
+    }
+
+    /// Binds `[::]` on this socket's port, to replace it without freeing the port in between.
+    pub(crate) fn dual_stack(&self, options: &PortOptions) -> Result<Self, BindError> {
+        let addr = SocketAddr::from((Ipv6Addr::UNSPECIFIED, self.local.port()));
+        let port = Self::open_beside(&self.socket, addr, options);
+        // Either socket must keep its port to itself again.
+        let kept = port.as_ref().unwrap_or(self);
+        let exclusive = SockRef::from(&kept.socket).set_reuse_address(false);
+        exclusive.map_err(BindError::during("set the options of", addr)).and(port)
+    }
+
+    /// Binds a shared socket to the port that `holder` has had to itself.
+    pub(super) fn open_beside(
+        holder: &impl AsFd,
+        addr: SocketAddr,
+        options: &PortOptions,
+    ) -> Result<Self, BindError> {
+        SockRef::from(holder).set_reuse_address(true).map_err(BindError::during("share", addr))?;
+        Self::open(addr, options, true)
     }
 
     /// Like [`Self::bind`], but if `shared` is set, other shared sockets may bind the same address.

@@ -404,6 +404,14 @@ impl Registry {
         });
     }
 
+    /// Empties the shared caches of a peer that may be missing invalidations. Unlike a
+    /// [flush](Self::flush), this stands for no known record, so it keeps leases and is not repeated.
+    pub(crate) fn clear_shared(&self) {
+        let caches = self.caches();
+        let shared = caches.iter().map(|(_, cache)| &**cache).filter(|cache| !cache.is_local());
+        together(shared.clone(), || shared.for_each(|it| it.repeat(false, Invalidation::ALL)));
+    }
+
     /// Empties the shared caches and keeps them empty, because no more invalidations will arrive.
     ///
     /// The read path needs no check. A load or write that took its ticket before the flush is

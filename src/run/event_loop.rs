@@ -22,9 +22,9 @@ use crate::seeds::{Resolver, Seeds};
 use crate::station::sources::SAVE_STATE_KEY;
 use crate::station::{ShutdownGuard, Station};
 
-/// Minimum interval between checks that the cache housekeeping threads are running. The loop does
-/// not wake up just for this check.
-const THREAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between checks of the cache housekeeping threads, and for a missing route. The
+/// loop does not wake up just for these.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of members and seeds whose route is looked up when the host's addresses change.
 const ROUTE_LOOKUPS_MAX: usize = 16;
 
@@ -39,10 +39,11 @@ pub(crate) struct EventLoop {
     resolver: Resolver,
     seeds: watch::Receiver<Seeds>,
     interfaces: Interfaces,
+    /// The host's addresses, from their change until one of them has a route to other peers.
+    new_addresses: Option<Vec<SocketAddr>>,
     gathering: Gathering,
     saver: Option<Saver>,
-    /// When to next check the cache housekeeping threads.
-    next_thread_check: Instant,
+    next_check: Instant,
 }
 
 /// Returns whether either clock has jumped between two iterations, as it does when a memory snapshot
@@ -70,8 +71,9 @@ impl EventLoop {
             seeds: resolver.watch(),
             resolver,
             interfaces,
+            new_addresses: None,
             saver: None,
-            next_thread_check: Instant::ZERO,
+            next_check: Instant::ZERO,
         };
         event_loop.poll_interfaces(now());
         event_loop.update_seeds(now());
@@ -107,9 +109,10 @@ impl EventLoop {
             if self.station.is_view_due(time.at) {
                 self.publish_view(time);
             }
-            if self.next_thread_check <= time.at {
-                self.next_thread_check = time.at + THREAD_CHECK_INTERVAL;
+            if self.next_check <= time.at {
+                self.next_check = time.at + CHECK_INTERVAL;
                 registry.restart_threads();
+                self.update_addresses(time);
             }
             self.sleep();
         }
@@ -167,7 +170,8 @@ impl EventLoop {
 
     fn poll_interfaces(&mut self, time: Now) {
         if let Some(addresses) = self.interfaces.changed_addresses() {
-            self.update_addresses(time, addresses);
+            self.new_addresses = Some(addresses);
+            self.update_addresses(time);
         }
         if let Some(chosen) = self.interfaces.changed_multicast()
             && let Transport::Udp(sockets) = &mut self.io.transport
@@ -185,18 +189,24 @@ impl EventLoop {
 
     /// Passes the host's addresses to the node, ordered by how many members and seeds are routed
     /// from each.
-    fn update_addresses(&mut self, time: Now, mut addresses: Vec<SocketAddr>) {
+    fn update_addresses(&mut self, time: Now) {
+        let Some(mut addresses) = self.new_addresses.take() else { return };
         let own = &self.station.peer.node.config().name;
         let others = self.station.peer.node.members().filter(|(identity, _)| identity.name != *own);
         let others = others.map(|(identity, _)| identity.addr.ip());
-        let seeds = self.seeds.borrow().addrs.clone().into_iter().map(|seed| seed.ip());
+        let seeds = self.seeds.borrow().addrs.clone().into_iter().map(|seed| seed.first.ip());
         let sources: Vec<IpAddr> =
             others.chain(seeds).take(ROUTE_LOOKUPS_MAX).filter_map(net::source_ip_for).collect();
         let has_others =
             self.station.peer.node.members().count() > 1 || !self.seeds.borrow().addrs.is_empty();
         if has_others && sources.is_empty() {
-            // The network is temporarily down: no remaining address has a route to any peer.
+            // No address has a route to any peer. A route can appear long after its address.
+            self.new_addresses = Some(addresses);
             return;
+        }
+        if self.settings.follows_seeds && self.io.transport.local_addr().is_ipv6() {
+            // Other hosts cannot reach the IPv4 address that was advertised at the start.
+            addresses.retain(SocketAddr::is_ipv6);
         }
         let route_count = |addr: &SocketAddr| sources.iter().filter(|ip| **ip == addr.ip()).count();
         addresses.sort_by_key(|addr| Reverse(route_count(addr)));
@@ -205,18 +215,44 @@ impl EventLoop {
     }
 
     fn update_seeds(&mut self, time: Now) {
-        let (seeds, bound) =
-            (self.seeds.borrow_and_update().clone(), self.io.transport.local_addr());
+        let seeds = self.seeds.borrow_and_update().clone();
+        let remote = seeds.addrs.iter().map(|seed| seed.first.ip()).filter(|ip| !ip.is_loopback());
+        if remote.map(|ip| ip.is_ipv6()).min() == Some(true) {
+            self.add_ipv6(time);
+        }
+        let (bound, reach) =
+            (self.io.transport.local_addr(), self.station.peer.node.config().reach);
         self.station.set_seeds(time, seeds, |seed| {
-            let is_local = || bound.ip().is_unspecified() && net::is_local_ip(seed.ip());
-            *seed == bound || seed.port() == bound.port() && is_local()
+            let is_here = || match (bound.ip(), seed.first.ip()) {
+                (own, ip) if own.is_unspecified() => net::is_local_ip(ip),
+                // A host's own name often resolves to loopback.
+                (own, ip) => own == ip || ip.is_loopback() && !own.is_loopback(),
+            };
+            seed.has_port(bound.port()) && reach.includes(seed.first) && is_here()
         });
+    }
+
+    /// Moves a peer from its default address to `[::]`. Listening there from the start would expose
+    /// meshes on private IPv4 networks, whose hosts can have public IPv6 addresses.
+    fn add_ipv6(&mut self, time: Now) {
+        let Transport::Udp(sockets) = &mut self.io.transport else { return };
+        if !self.settings.follows_seeds || sockets.port.local_addr().is_ipv6() {
+            return;
+        }
+        match sockets.port.dual_stack(&self.settings.port_options()) {
+            Ok(port) => sockets.port = port,
+            Err(error) => return log::warn!("the seeds have only IPv6 addresses, but {error}"),
+        }
+        self.station.peer.node.reach_all();
+        let (bound, waker) = (sockets.port.local_addr(), Arc::clone(&self.waker));
+        self.interfaces.follow(bound, move || waker.wake());
+        self.poll_interfaces(time);
     }
 
     fn publish_view(&mut self, time: Now) {
         self.announce_replicated();
         // Every change of the members causes a view.
-        self.resolver.set_alone(self.station.peer.node.live_members() == 0);
+        self.resolver.set_alone(self.station.is_searching());
         self.station.publish_view(time, &self.io);
         self.save_sources();
     }

@@ -8,6 +8,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::net::{self, Interface, MulticastPort};
@@ -22,6 +23,7 @@ pub(super) struct Interfaces {
     addresses: Option<watch::Receiver<Vec<SocketAddr>>>,
     /// The interfaces on which to join the multicast group, if there is one.
     multicast: Option<watch::Receiver<Vec<Interface>>>,
+    runtime: Handle,
 }
 
 impl Interfaces {
@@ -36,21 +38,27 @@ impl Interfaces {
         names: Vec<String>,
         wake: impl Fn() + Clone + Send + 'static,
     ) -> Self {
-        let addresses = bind.map(|bind| {
-            // If the host has no address at all, keep the previous ones.
-            let poll =
-                move || Some(net::reachable_addresses(bind)).filter(|addrs| !addrs.is_empty());
-            let mut addresses = spawn_poller(net::reachable_addresses(bind), poll, wake.clone());
-            addresses.mark_changed(); // The node has not received the initial list yet.
-            addresses
-        });
         let multicast = multicast.map(|port| {
             let group = port.group().addr();
             // Ignore errors: a named interface that has disappeared may come back.
             let poll = move || MulticastPort::select_interfaces(group, &names).ok();
-            spawn_poller(port.group().interfaces().to_vec(), poll, wake)
+            spawn_poller(port.group().interfaces().to_vec(), poll, wake.clone())
         });
-        Self { addresses, multicast }
+        let mut interfaces = Self { addresses: None, multicast, runtime: Handle::current() };
+        if let Some(bind) = bind {
+            interfaces.follow(bind, wake);
+        }
+        interfaces
+    }
+
+    /// Polls the addresses of a socket that is bound to the wildcard address `bind`.
+    pub(super) fn follow(&mut self, bind: SocketAddr, wake: impl Fn() + Send + 'static) {
+        let _guard = self.runtime.enter();
+        // If the host has no address at all, keep the previous ones.
+        let poll = move || Some(net::reachable_addresses(bind)).filter(|addrs| !addrs.is_empty());
+        let addresses =
+            self.addresses.insert(spawn_poller(net::reachable_addresses(bind), poll, wake));
+        addresses.mark_changed(); // The node has not received the initial list yet.
     }
 
     /// Returns the host's addresses if they have changed since the last call.

@@ -10,8 +10,9 @@ use weft_proto::time::Now;
 
 use super::SourceFile;
 use crate::broker::DynBroker;
+use crate::net::PortOptions;
 use crate::replicated::ReplicaTable;
-use crate::seeds::SeedSpec;
+use crate::seeds::Seed;
 use crate::station::{Capacities, Running, Shared, Station};
 
 /// Settings for peer discovery and record delivery by IP multicast.
@@ -19,8 +20,8 @@ use crate::station::{Capacities, Running, Shared, Station};
 /// See [`MeshBuilder::multicast`](crate::MeshBuilder::multicast).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Multicast {
-    /// The group's address and port, such as `239.255.87.70:7947`. The port must differ from the
-    /// one that the peer binds.
+    /// The group's address and port, such as `239.255.7.9:7946`. An IPv6 group of link-local
+    /// scope needs a port other than the one that the peer binds.
     pub group: SocketAddr,
     /// The interfaces on which to join the group, by name or IP address. If empty, all
     /// multicast-capable interfaces are used, including those that appear later; a peer bound to a
@@ -35,8 +36,10 @@ pub(crate) struct Settings {
     /// startup, such as the address and generation.
     pub(crate) node: NodeConfig,
     pub(crate) bind: SocketAddr,
+    /// Whether `bind` is a default, which gives way to `[::]` if the seeds have only IPv6 addresses.
+    pub(crate) follows_seeds: bool,
     pub(crate) advertise: Option<SocketAddr>,
-    pub(crate) seeds: Vec<SeedSpec>,
+    pub(crate) seeds: Vec<Seed>,
     pub(crate) multicast: Option<Multicast>,
     /// Replaces the sockets. `advertise`, `seeds` and `multicast` are then unset.
     pub(crate) broker: Option<DynBroker>,
@@ -53,6 +56,15 @@ impl Settings {
     /// Returns whether seeds, a multicast group or a broker are configured.
     pub(crate) const fn expects_peers(&self) -> bool {
         !self.seeds.is_empty() || self.multicast.is_some() || self.broker.is_some()
+    }
+
+    pub(super) fn port_options(&self) -> PortOptions {
+        PortOptions {
+            recv_buffer: self.socket_buffer,
+            send_buffer: self.socket_buffer,
+            portable: self.portable,
+            ..PortOptions::default()
+        }
     }
 
     /// Assembles a peer with these settings. `waker` makes its driver run an iteration.

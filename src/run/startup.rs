@@ -160,13 +160,11 @@ fn open_sockets(
     settings: &Settings,
     findings: &mut Vec<Finding>,
 ) -> Result<(Sockets, SocketAddr), StartError> {
-    let options = PortOptions {
-        recv_buffer: settings.socket_buffer,
-        send_buffer: settings.socket_buffer,
-        portable: settings.portable,
-        ..PortOptions::default()
+    let options = settings.port_options();
+    let port = match &settings.multicast {
+        Some(multicast) => MulticastPort::bind_unicast(settings.bind, multicast.group, &options)?,
+        None => UdpPort::bind(settings.bind, options.clone())?,
     };
-    let port = UdpPort::bind(settings.bind, options.clone())?;
     let addr = match settings.advertise {
         Some(addr) if addr.port() == 0 => SocketAddr::new(addr.ip(), port.local_addr().port()),
         Some(addr) => addr,

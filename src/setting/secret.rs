@@ -1,16 +1,20 @@
 //! Reads secret files and parses encryption keys.
 //!
-//! A secret file is rejected if it is group-writable or accessible to other users. Errors give the
-//! line number and never the contents.
+//! A secret file is rejected if it is group-writable or accessible to other users, unless a
+//! container platform has mounted it. Errors give the line number and never the contents.
 
 use std::fmt;
+use std::fs::File;
 use std::io::{ErrorKind, Read};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use rustix::fs::{StatVfsMountFlags, fstatvfs};
 use weft_proto::key::{Key, Keyring};
 use zeroize::Zeroizing;
 
 use super::path::expand_home;
+use super::value::unpadded;
 use crate::text::{self, TextError};
 
 /// Half of a key, so that one with a mistyped digit is still recognised.
@@ -50,13 +54,22 @@ impl fmt::Debug for Secret {
 }
 
 /// Reads the keys of a mesh from a file. Errors name the file.
-pub(crate) fn read_keyring(path: &Path) -> Result<Vec<Key>, String> {
-    let keys = read_secret(path).and_then(|secret| parse_keyring(secret.text()));
+pub fn read_keyring(path: &Path) -> Result<Vec<Key>, String> {
+    let keys = read_secret(path).map(|secret| parse_keyring(secret.text()));
+    // Only the comments can be in another encoding, since keys are ASCII.
+    let keys = keys.unwrap_or_else(|problem| read_lossy_keyring(path).ok_or(problem));
     keys.map_err(|problem| {
         let is_missing = expand_home(path).is_ok_and(|it| matches!(it.try_exists(), Ok(false)));
         let remedy = if is_missing { "; give the path of a file that has the key" } else { "" };
         format!("{}: {problem}{remedy}", secret_file_name(path))
     })
+}
+
+fn read_lossy_keyring(path: &Path) -> Option<Vec<Key>> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX as usize + 2));
+    let length = open_secret(path).ok()?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).ok()?;
+    let text = Zeroizing::new(String::from_utf8_lossy(&bytes).into_owned());
+    parse_keyring(&text).ok().filter(|_| length as u64 <= FILE_BYTES_MAX)
 }
 
 /// Like [`parse_keys`], but rejects duplicate keys and too many keys.
@@ -73,7 +86,8 @@ pub(super) fn has_key(text: &str) -> bool {
 
 /// Parses one key per line, skipping blank lines and `#` comments.
 pub fn parse_keys(text: &str) -> Result<Vec<Key>, String> {
-    let keys = text::entries(text).map(|(line, key)| parse_key(line, key));
+    let entries = text::entries(text).map(|(line, key)| (line, unpadded(key)));
+    let keys = entries.filter(|(_, key)| !key.is_empty()).map(|(line, key)| parse_key(line, key));
     let keys = keys.collect::<Result<Vec<_>, _>>()?;
     if keys.is_empty() {
         return Err("contains no key; generate one with `weft keys new`".to_owned());
@@ -98,28 +112,44 @@ pub fn secret_file_name(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Reads a file that only its owner, and optionally its group, may read.
+/// Reads a file that only its owner, and optionally its group, may read, or a mounted secret.
 pub fn read_secret(path: &Path) -> Result<Secret, String> {
-    let file = crate::file::open(&expand_home(path)?).map_err(|error| match error.kind() {
+    Secret::read(open_secret(path)?, FILE_BYTES_MAX)
+}
+
+fn open_secret(path: &Path) -> Result<File, String> {
+    let path = expand_home(path)?;
+    let file = crate::file::open(&path).map_err(|error| match error.kind() {
         ErrorKind::PermissionDenied => format!(
-            "cannot read: {error}; run as the file's owner, or under systemd pass the file with \
-             LoadCredential"
+            "cannot read: {error}; run as the file's owner; under systemd, pass the file with \
+             LoadCredential; in a container, mount the secret with mode 644, and on a Compose host \
+             keep that file in a directory with mode 700"
         ),
         _ => format!("cannot read: {error}"),
     })?;
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::PermissionsExt as _;
-        let metadata = file.metadata().map_err(|error| format!("cannot read: {error}"))?;
-        let mode = metadata.permissions().mode() & 0o777;
-        if mode & 0o027 != 0 {
-            return Err(format!(
-                "accessible to other users (mode {mode:03o}): run chmod 600 on it, and replace the \
-                 secret if it may have been exposed"
-            ));
-        }
+    let mode = file.metadata().map_err(|error| format!("cannot read: {error}"))?.mode() & 0o777;
+    if mode & 0o027 != 0 && !is_mounted_secret(&path, &file).unwrap_or(false) {
+        return Err(format!(
+            "accessible to other users (mode {mode:03o}): run chmod 600 on it, or in a container \
+             mount it as a secret, and replace the secret if it may have been exposed"
+        ));
     }
-    Secret::read(file, FILE_BYTES_MAX)
+    Ok(file)
+}
+
+/// Recognises a secret of Docker, Podman or Kubernetes. They let every user of the container read
+/// it, because they do not know which one runs the program.
+///
+/// A read-only file system alone proves nothing: systemd's `ProtectSystem` makes `/etc` one.
+fn is_mounted_secret(path: &Path, file: &File) -> std::io::Result<bool> {
+    let (path, metadata) = (path.canonicalize()?, file.metadata()?);
+    if !fstatvfs(file)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        return Ok(path.starts_with("/run/secrets") && metadata.mode() & 0o022 == 0);
+    }
+    // Kubernetes keeps the files of a volume in a directory such as `..2026_01_31_12_00_00.1234`.
+    let is_in_volume = path.iter().any(|part| part.as_encoded_bytes().starts_with(b".."));
+    let is_mount_point = path.parent().unwrap_or(&path).metadata()?.dev() != metadata.dev();
+    Ok(is_in_volume || is_mount_point || path.starts_with("/run/secrets"))
 }
 
 #[cfg(test)]

@@ -1,14 +1,17 @@
 //! Parsers for setting values. The caller prefixes each error with the origin of the value.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use weft_proto::id::{ClusterName, Label, PeerName};
 
-use crate::seeds::DEFAULT_PORT;
+use super::path::expand_home;
+use crate::seeds::{DEFAULT_PORT, SeedSpec};
 use crate::text::{duration, excerpt, trim};
 use crate::types::FailureDetector;
 use crate::view::HorizonPolicy;
+
+pub use crate::seeds::Seed;
 
 /// Longer than any intended wait, and short enough to add to an `Instant`.
 pub const WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -32,6 +35,33 @@ pub fn without_scheme<'a>(text: &'a str, scheme: &str) -> &'a str {
 /// Parses the UDP address to listen on.
 pub fn bind(text: &str) -> Result<SocketAddr, String> {
     address(without_scheme(text, "udp"), Some(DEFAULT_PORT))
+}
+
+/// Parses an address that has no port. An IPv6 address then needs no brackets.
+pub fn ip_alone(text: &str) -> Option<IpAddr> {
+    let text = trim(text).trim_matches(['[', ']']);
+    let is_localhost = text.eq_ignore_ascii_case("localhost");
+    // The zone of an IPv6 address has no meaning on other hosts.
+    let ip = text.split_once('%').filter(|_| !text.contains(']')).map_or(text, |(ip, _)| ip);
+    if is_localhost { "127.0.0.1" } else { ip }.parse().ok()
+}
+
+/// Validates a seed, and returns its normal form.
+pub fn seed(text: &str) -> Result<String, String> {
+    match unpadded(text).parse::<Seed>().map_err(|error| error.to_string())? {
+        Seed { spec: SeedSpec::File(file), .. } => {
+            Ok(SeedSpec::File(expand_home(&file)?).to_string())
+        }
+        seed => Ok(seed.to_string()),
+    }
+}
+
+/// Like [`trim`], but also removes the invisible joiners, which can be part of a cache key.
+pub fn unpadded(text: &str) -> &str {
+    text.trim_matches(|c: char| {
+        matches!(c, '\u{200c}' | '\u{200d}' | '\u{2060}')
+            || trim(c.encode_utf8(&mut [0; 4])).is_empty()
+    })
 }
 
 /// Parses an address that other peers can send to. An IP address alone has the port `bound`.

@@ -31,6 +31,13 @@ impl Variables {
         Self(set.filter_map(|(name, value)| Some((name.into_string().ok()?, value))).collect())
     }
 
+    /// Returns the variables with these names, or misspellings of them.
+    pub(crate) fn only(&self, names: &[&str]) -> Self {
+        let mut variables = self.0.clone();
+        variables.retain(|other, _| names.iter().any(|name| stem(name) == stem(other)));
+        Self(variables)
+    }
+
     /// Parses a variable, if it is set.
     pub(crate) fn get<T>(
         &self,
@@ -58,9 +65,6 @@ impl Variables {
             return value.to_str().map(|text| Some(trim(text))).ok_or_else(not_text);
         }
         // Ignoring `WEFT_SEEDS` would leave a peer alone, and a service may show no log.
-        let stem = |name: &str| {
-            trim(name).to_ascii_uppercase().trim_end_matches('S').replace(['_', '-'], "")
-        };
         let wanted = stem(name);
         match self.0.keys().find(|other| stem(other) == wanted) {
             Some(other) => {
@@ -71,8 +75,16 @@ impl Variables {
     }
 }
 
+fn stem(name: &str) -> String {
+    trim(name).to_ascii_uppercase().trim_end_matches('S').replace(['_', '-'], "")
+}
+
+fn invalid(name: &'static str, text: &str, problem: String) -> InvalidSetting {
+    InvalidSetting { name, problem: redact(text, problem) }
+}
+
 /// Removes a value from its error if it may be a key, a token or a URL with a password.
-fn invalid(name: &'static str, text: &str, mut problem: String) -> InvalidSetting {
+pub fn redact(text: &str, mut problem: String) -> String {
     if may_be_secret(text) || has_key(text) || text.contains(['@', '?']) {
         let without_scheme = super::value::without_scheme(text, "udp");
         let start = |text: &str| text.chars().take(QUOTED_CHARS_MAX).collect::<String>();
@@ -80,5 +92,5 @@ fn invalid(name: &'static str, text: &str, mut problem: String) -> InvalidSettin
             problem = problem.replace(&format!("{quoted:?}"), "(value not shown)");
         }
     }
-    InvalidSetting { name, problem }
+    problem
 }

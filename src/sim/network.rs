@@ -2,7 +2,7 @@
 //! wake-ups.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -71,6 +71,8 @@ pub(super) struct Transport {
     pub(super) hosts: Vec<Option<usize>>,
     /// For each host, a counter of address changes that forms the second byte of its address.
     pub(super) address_epochs: Vec<u8>,
+    /// The hosts whose process does not listen on [`PORT`].
+    pub(super) ports: BTreeMap<usize, u16>,
     pub(super) sent_by: Vec<u64>,
     /// The bytes sent from and to each host.
     pub(super) bytes_of: Vec<u64>,
@@ -84,7 +86,8 @@ impl Transport {
     pub(super) fn addr(&self, host: usize) -> SocketAddr {
         let [high, low] = u16::try_from(host).unwrap_or(u16::MAX).to_be_bytes();
         let epoch = self.address_epochs.get(host).copied().unwrap_or_default();
-        SocketAddr::from((Ipv4Addr::new(10, epoch, high, low), PORT))
+        let port = self.ports.get(&host).copied().unwrap_or(PORT);
+        SocketAddr::from((Ipv4Addr::new(10, epoch, high, low), port))
     }
 
     /// Returns the host that currently has this address.

@@ -30,7 +30,7 @@ use crate::publish::PublishQueue;
 use crate::registry::Registry;
 use crate::run::Settings;
 use crate::runtime::{Runtime, Scheduler as _};
-use crate::seeds::SeedSpec;
+use crate::seeds::Seed;
 use crate::station::{Attachment, Station, Surroundings};
 use weft_cache::{BootTime, Horizon, TimeSource};
 
@@ -62,7 +62,7 @@ pub(super) struct Process {
     /// The hosts that it contacts to join the mesh.
     pub(super) seeds: Vec<usize>,
     /// Further seeds, in the form that a mesh takes.
-    pub(super) seed_specs: Vec<SeedSpec>,
+    pub(super) seed_specs: Vec<Seed>,
     pub(super) clock: Arc<SharedClock>,
     pub(super) alive: bool,
     pub(super) paused: bool,

@@ -1,6 +1,5 @@
 //! Starts simulated peers, and gives them access to names, tasks and streams.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,12 +9,13 @@ use weft_proto::key::Key;
 use super::clock::{Clock, SharedClock};
 #[cfg(feature = "planted")]
 use super::injected_bugs::Plant;
+use super::network::PORT;
 use super::options::{PeerAt, StartOptions};
 use super::process::Process;
 use super::world::{CLUSTER, Sim};
 use crate::mesh::{HorizonPolicy, Mesh, MeshBuilder};
 use crate::run::Settings;
-use crate::seeds::{SeedSpec, Seeds};
+use crate::seeds::{SeedAddr, SeedSpec, Seeds};
 
 /// The host number has to fit in two bytes of an IPv4 address.
 const HOSTS_MAX: usize = 1 << 16;
@@ -52,7 +52,8 @@ impl Sim {
         let builder = options.key.map(Key::from_bytes).into_iter().fold(builder, MeshBuilder::key);
         let host = options.host.unwrap_or_else(|| self.hosts());
         let hosts = options.seeds.unwrap_or_else(|| vec![0, 1, 2]);
-        let seeds = hosts.iter().map(|&host| SeedSpec::Addr(self.transport.addr(host))).collect();
+        let seeds = hosts.iter().map(|&host| SeedSpec::Addr(self.transport.addr(host)).into());
+        let seeds = seeds.collect();
         let member = self.member_config.clone();
         // These may be below the builder's limits, so that a short run can reach them.
         let peer = self.launch(builder, (host, options.calendar_wrong), |settings| {
@@ -242,18 +243,19 @@ impl Sim {
     /// Resolves a peer's seeds to their current addresses.
     pub(super) fn resolve_seeds(&mut self, peer: PeerAt) {
         let (process, transport) = (&mut self.processes[peer.0], &self.transport);
-        let addrs = process.seeds.iter().map(|&host| transport.addr(host)).collect();
-        let mut seeds = Seeds { addrs, ..Seeds::default() };
-        for spec in &process.seed_specs {
-            match spec {
-                SeedSpec::Addr(addr) => seeds.addrs.push(*addr),
+        let addrs = process.seeds.iter().map(|&host| SeedAddr::exact(transport.addr(host)));
+        let mut seeds = Seeds { addrs: addrs.collect(), ..Seeds::default() };
+        for seed in &process.seed_specs {
+            match &seed.spec {
+                SeedSpec::Addr(addr) => seeds.addrs.push(seed.at(*addr)),
                 SeedSpec::Host { host, .. } if self.names.contains_key(host) => {
-                    seeds.addrs.push(transport.addr(self.names[host]));
+                    seeds.addrs.push(seed.at((transport.addr(self.names[host]).ip(), PORT).into()));
+                    seeds.has_names = true;
                 }
-                _ => seeds.unresolved.push(spec.to_string()),
+                _ => seeds.unresolved.push(seed.to_string()),
             }
         }
-        let is_own = |seed: &SocketAddr| *seed == transport.addr(process.host);
+        let is_own = |seed: SeedAddr| seed.contains(transport.addr(process.host));
         process.station.set_seeds(process.clock.now(), seeds, is_own);
         self.schedule_now(peer);
     }

@@ -101,6 +101,7 @@ impl Sim {
                 totals: Totals::default(),
                 hosts: Vec::new(),
                 address_epochs: Vec::new(),
+                ports: BTreeMap::new(),
                 sent_by: Vec::new(),
                 bytes_of: Vec::new(),
                 #[cfg(all(test, feature = "planted"))]

@@ -1,8 +1,8 @@
 //! Diagnoses why peers fail to discover each other, and reports it as status and log warnings.
 //!
-//! Typical causes are mismatched keys and wrong advertised addresses. A peer with the wrong key
-//! gets no response, while the others see packets that they cannot decrypt. Anyone can send such
-//! packets, so these warnings are only hints and their logging is rate-limited.
+//! Typical causes are mismatched keys and wrong advertised addresses. The evidence is packets that
+//! cannot be decrypted, and refusals of them. Anyone can send those, so these warnings are only
+//! hints and their logging is rate-limited.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -12,6 +12,8 @@ use weft_proto::member::{Answered, MemberState, Unreached};
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
+use super::search::Search;
+use super::silence;
 use crate::finding::code;
 use crate::log;
 use crate::view::{Finding, Severity};
@@ -45,9 +47,11 @@ pub(crate) enum Attachment {
 /// The likely causes of discovery failures, as observed by this peer.
 #[derive(Debug, Default)]
 pub(super) struct Diagnostics {
-    /// The seed addresses, excluding this peer's own.
-    seeds: Vec<SocketAddr>,
+    /// Whether the peer keeps emptying its caches, because it has not joined.
+    pub(super) is_clearing: bool,
     findings: Vec<Finding>,
+    /// The findings at the time of the last warning.
+    logged: Vec<Finding>,
     shut_out: Option<String>,
     is_first: bool,
     /// Whether the broker may have peers that this one has not met.
@@ -90,10 +94,6 @@ impl Responses {
 }
 
 impl Diagnostics {
-    pub(super) fn set_seeds(&mut self, seeds: &[SocketAddr], own: SocketAddr) {
-        self.seeds = seeds.iter().copied().filter(|seed| *seed != own).collect();
-    }
-
     /// Returns when to update even if nothing happens: when the seed timeout expires, and then
     /// periodically while this peer is rejected, to notice when the rejections stop.
     pub(super) fn deadline(&self, started_at: Instant) -> Option<Instant> {
@@ -106,6 +106,7 @@ impl Diagnostics {
     pub(super) fn update(
         &mut self,
         node: &Node,
+        search: &Search,
         now: Now,
         started_at: Instant,
         attachment: Attachment,
@@ -113,7 +114,7 @@ impl Diagnostics {
         self.updated_at = now.at;
         let timed_out = now.at >= started_at + SEED_TIMEOUT;
         let is_alone = node.live_members() == 0;
-        let rejections = rejections(node, now);
+        let (rejections, seeds) = (rejections(node, now), search.others(node));
         // Only peers of this cluster use its channels, and each sends a hello every few seconds.
         let is_recent = |at| now.at < at + SEED_TIMEOUT / 2;
         let hears_others = !node.joined()
@@ -128,9 +129,9 @@ impl Diagnostics {
         self.shut_out = if !is_alone {
             None
         } else if has_response {
-            Some(explain_isolation(node, now, attachment, refusal).to_string())
+            Some(explain_isolation(node, search, now, attachment, refusal).to_string())
         } else {
-            let by_seed = rejections.iter().find(|(from, _)| self.seeds.contains(from));
+            let by_seed = rejections.iter().find(|(from, _)| seeds.contains(from));
             by_seed.map(|(_, finding)| finding.to_string())
         };
         let is_cut_off = matches!(attachment, Attachment::Broker { is_connected: false, .. });
@@ -139,10 +140,22 @@ impl Diagnostics {
         let can_tell = !is_cut_off || self.is_first;
         self.is_first = is_alone && timed_out && self.shut_out.is_none() && can_tell;
         let mut findings = Vec::new();
-        if is_alone && timed_out && (has_response || is_unadmitted || !self.seeds.is_empty()) {
+        // After a scale-down, DNS lists the departed peers for a while.
+        let is_last_seed = || {
+            let mut others = node.members().filter(|(it, _)| it.name != node.config().name);
+            node.joined()
+                && search.resolved.has_names
+                && search.is_seed(node, now)
+                && others.all(|(_, state)| state == MemberState::Left)
+        };
+        let has_seeds = is_alone && (self.is_clearing || !seeds.is_empty() && !is_last_seed());
+        if is_alone && timed_out && (has_response || is_unadmitted || has_seeds) {
             let severity = if self.is_first { Severity::Warning } else { Severity::Critical };
-            findings
-                .push(Finding { severity, ..explain_isolation(node, now, attachment, refusal) });
+            let mut finding = explain_isolation(node, search, now, attachment, refusal);
+            if self.is_clearing {
+                finding.message += ", so cached values last under a second";
+            }
+            findings.push(Finding { severity, ..finding });
         }
         if let Attachment::Udp { bound, has_local_multicast: true, .. } = attachment
             && !bound.ip().is_loopback()
@@ -164,10 +177,11 @@ impl Diagnostics {
                 .about(who.name.as_str())
         }));
         findings.extend(rejections.into_iter().map(|(_, finding)| finding));
-        let has_new = findings.iter().any(|finding| !self.findings.contains(finding));
+        self.logged.retain(|finding| findings.contains(finding));
+        let has_new = findings.iter().any(|finding| !self.logged.contains(finding));
         self.findings = findings;
         if has_new && self.logged_at.is_none_or(|at| now.at >= at + LOG_INTERVAL) {
-            self.logged_at = Some(now.at);
+            (self.logged, self.logged_at) = (self.findings.clone(), Some(now.at));
             self.findings().map(Finding::warning).for_each(|warning| log::warn!("{warning}"));
         }
     }
@@ -190,6 +204,7 @@ impl Diagnostics {
 /// Explains why this peer has no live members.
 fn explain_isolation(
     node: &Node,
+    search: &Search,
     now: Now,
     attachment: Attachment,
     refusal: Option<&Answered>,
@@ -209,22 +224,8 @@ fn explain_isolation(
         );
     }
     let Some(Answered { by, from, to, .. }) = refusal else {
-        // A shared list of seeds has this host's own name, which often resolves to loopback.
-        let is_own = |from: &SocketAddr| from.ip().is_loopback() && from.port() == bound.port();
-        let echoed = node.echoed(now).filter(|from| !is_own(from));
-        let loop_hint = echoed.map_or_else(String::new, |from| {
-            format!(
-                "; packets sent to {from} come back to this peer, as from a load balancer: use \
-                 peer addresses as seeds, or a DNS name that lists them all"
-            )
-        });
-        return isolated(
-            "no seed answers",
-            format!(
-                "check that the seeds are running, their addresses are correct and no firewall \
-                 blocks UDP; a different key or cluster name shows in their warnings{loop_hint}"
-            ),
-        );
+        let [cause, remedy] = silence::explain(search, node, now, bound);
+        return isolated(cause, remedy);
     };
     if *to != own {
         return isolated(
@@ -316,6 +317,7 @@ mod tests {
     use weft_proto::time::Wall;
 
     use super::*;
+    use crate::seeds::{SeedAddr, Seeds};
 
     #[test]
     fn peer_that_hears_others_through_its_broker_is_not_the_first() {
@@ -331,7 +333,7 @@ mod tests {
             (40, 39, (true, Some(Severity::Warning))),
         ] {
             let broker = Attachment::Broker { is_connected: true, heard_at: Some(at(heard_at)) };
-            diagnostics.update(&node, now(time), at(1), broker);
+            diagnostics.update(&node, &Search::default(), now(time), at(1), broker);
             let severity = diagnostics.findings().next().map(|finding| finding.severity);
             assert_eq!((diagnostics.is_first(), severity), expected, "at {time} s");
         }
@@ -346,13 +348,14 @@ mod tests {
         };
         let (cluster, name) = (ClusterName::new("test").unwrap(), PeerName::new("a").unwrap());
         let mut node = Node::new(NodeConfig::new(cluster, name, own, Boot(1)), at(1));
-        node.set_seeds(at(1), vec![balancer]);
-        let mut diagnostics = Diagnostics::default();
-        diagnostics.set_seeds(&[balancer], own);
+        let (mut diagnostics, mut search) = (Diagnostics::default(), Search::default());
+        let seeds = Seeds { addrs: vec![SeedAddr::exact(balancer)], ..Seeds::default() };
+        search.set_seeds(seeds, |_| false, at(1));
+        search.update(&mut node, at(1));
         let mut warnings = |node: &Node| {
             let attachment =
                 Attachment::Udp { bound: own, has_local_multicast: false, is_local_ip: |_| true };
-            diagnostics.update(node, at(20), at(1).at, attachment);
+            diagnostics.update(node, &search, at(20), at(1).at, attachment);
             diagnostics.findings().map(Finding::warning).collect::<Vec<_>>().join("\n")
         };
         let text = "packets sent to 127.0.0.1:2 come back to this peer";
@@ -366,6 +369,7 @@ mod tests {
 
         let bound = SocketAddr::from(([0, 0, 0, 0], balancer.port()));
         let itself = Attachment::Udp { bound, has_local_multicast: false, is_local_ip: |_| true };
-        assert!(!explain_isolation(&node, at(20), itself, None).to_string().contains(text));
+        let finding = explain_isolation(&node, &search, at(20), itself, None);
+        assert!(!finding.to_string().contains(text));
     }
 }

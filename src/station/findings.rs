@@ -1,7 +1,6 @@
 //! Collects the findings that the event loop can observe.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_proto::id::PeerId;
@@ -13,7 +12,7 @@ use weft_proto::time::Now;
 use super::{Station, Surroundings};
 use crate::finding::code;
 use crate::reserved::DETECTOR_KEY;
-use crate::seeds::Seeds;
+use crate::seeds::{SeedAddr, Seeds};
 use crate::text::shell_word;
 use crate::view::Severity::{Critical, Info, Warning};
 use crate::view::{Finding, Member};
@@ -47,9 +46,20 @@ impl Station {
         findings
             .extend(broker.and_then(|status| status.finding(code::BROKER_DISCONNECTED, Critical)));
         findings.extend(self.rename_finding(members));
-        let seeds = self.seeds.warnings.iter();
+        let seeds = self.search.resolved.warnings.iter();
         findings.extend(seeds.map(|warning| Finding::from_warning(code::SEED, Info, warning)));
         findings.extend(self.diagnostics.findings().cloned());
+        if node.live_members() == 0 && !self.has_other_seeds() {
+            // Multicast is the only way to find other peers.
+            let multicast = findings.iter_mut().filter(|it| it.code == code::MULTICAST);
+            multicast.for_each(|finding| finding.severity = Warning);
+        }
+        if self.probation.is_clearing && node.is_introduced() {
+            let message = "no seed is a member, so new peers cannot find this one, and cached values \
+                           last under a second";
+            let remedy = "start a seed, or wait until DNS lists the new peers";
+            findings.push(Finding::new(code::SEED, Info, message, remedy));
+        }
         let conflict = self.name_conflict.iter().filter(|(_, at)| now.at < *at + NAME_CONFLICT_TTL);
         findings.extend(conflict.map(|(finding, _)| finding.clone()));
         findings.extend(node.quarantined(now).map(|peer| {
@@ -105,18 +115,18 @@ impl Station {
         if !self.needs_seed || node.live_members() > 0 || node.members().count() > 1 {
             return None;
         }
-        let Seeds { addrs, unresolved, .. } = &self.seeds;
-        let is_remote = |seed: &SocketAddr| !seed.ip().to_canonical().is_loopback();
+        let Seeds { addrs, unresolved, .. } = &self.search.resolved;
+        let is_remote = |seed: &SeedAddr| !seed.first.ip().to_canonical().is_loopback();
         let (cause, remedy) = match (surroundings.is_local(), addrs.is_empty()) {
             _ if !unresolved.is_empty() => return None,
             (true, true) => (
                 "is on loopback and has no seed",
-                "to connect hosts, give each peer a `bind` address, the same key and a `seed`, or \
-                 start peers on this host with this one as their seed",
+                "to connect hosts, give each peer the same key and `seed`, or start peers on this \
+                 host with this one as their seed",
             ),
             (true, false) if addrs.iter().all(is_remote) => (
                 "is on loopback, unlike its seeds",
-                "set `bind` to an address that other hosts can reach, such as 0.0.0.0:7946",
+                "give it the mesh's key, and leave `bind` unset or set it to 0.0.0.0:7946",
             ),
             (false, true) => {
                 ("has no seed", "set `seed` to another peer's address, or make this one its seed")

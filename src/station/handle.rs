@@ -1,5 +1,6 @@
 //! The state that a station shares with the handles of its mesh, and their commands.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
@@ -19,7 +20,7 @@ use crate::log;
 use crate::publish::PublishQueue;
 use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
-use crate::seeds::SeedSpec;
+use crate::seeds::Seed;
 use crate::view::View;
 use crate::watch::Channel;
 
@@ -48,7 +49,9 @@ pub(super) enum Command {
     /// Declares a peer permanently gone. The reply is the number of streams that were ended.
     Forget(PeerName, oneshot::Sender<usize>),
     /// Replaces the seeds.
-    Seeds(Vec<SeedSpec>),
+    Seeds(Vec<Seed>),
+    /// Replaces the addresses of the application's other processes on this host.
+    Siblings(Vec<SocketAddr>),
     /// Makes the event loop panic, for testing.
     #[cfg(feature = "sim")]
     Panic,
@@ -288,8 +291,12 @@ impl Running {
     }
 
     /// Queues new seeds for the loop. Does nothing if it has stopped.
-    pub(crate) async fn set_seeds(&self, specs: Vec<SeedSpec>) {
+    pub(crate) async fn set_seeds(&self, specs: Vec<Seed>) {
         self.send_command(Command::Seeds(specs)).await;
+    }
+
+    pub(crate) async fn set_siblings(&self, addrs: Vec<SocketAddr>) {
+        self.send_command(Command::Siblings(addrs)).await;
     }
 
     /// Waits until the loop has stopped, for any reason.

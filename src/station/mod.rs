@@ -11,11 +11,14 @@ mod handle;
 mod keys;
 mod observer;
 mod paths;
+mod probation;
+mod search;
+mod silence;
 pub mod sources;
 mod view;
 mod watchers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,12 +39,15 @@ use self::handle::{COMMANDS_MAX, Command};
 pub(crate) use self::handle::{Capacities, KeyCommand, Running, Shared, ShutdownGuard};
 use self::keys::KeyChanges;
 use self::observer::{Observed, Observer};
+use self::probation::Probation;
+use self::search::Search;
 use self::sources::SourceRoster;
 use self::watchers::Watchers;
+use crate::bugs::Bug;
 use crate::finding::code;
 use crate::log;
 use crate::peer::{Driver, Peer};
-use crate::seeds::{SeedSpec, Seeds};
+use crate::seeds::{Seed, SeedAddr, Seeds};
 use crate::view::{BrokerStatus, Finding, Metrics, Severity, SocketStatus};
 
 /// Interval between views while the state is changing and the view is being read.
@@ -101,11 +107,12 @@ pub(crate) struct Station {
     name: PeerName,
     /// Whether the peer has neither multicast nor a broker to find others.
     needs_seed: bool,
-    seeds: Seeds,
-    /// The number of seeds other than this peer, including unresolved ones.
-    other_seeds: usize,
+    search: Search,
+    probation: Probation,
+    /// The seeds other than this peer: their addresses, and those that have none.
+    other_seeds: (BTreeSet<SocketAddr>, Vec<String>),
     /// Seeds that a handle has set, and that the driver has to resolve.
-    pub(crate) new_seeds: Option<Vec<SeedSpec>>,
+    pub(crate) new_seeds: Option<Vec<Seed>>,
     pub(crate) startup_findings: Vec<Finding>,
     /// The warning about another peer with this peer's name, and when it was last raised.
     name_conflict: Option<(Finding, Instant)>,
@@ -139,8 +146,9 @@ impl Station {
             shared,
             commands,
             needs_seed,
-            seeds: Seeds::default(),
-            other_seeds: 0,
+            search: Search::default(),
+            probation: Probation::new(now.at),
+            other_seeds: Default::default(),
             new_seeds: None,
             startup_findings: Vec::new(),
             name_conflict: None,
@@ -163,6 +171,7 @@ impl Station {
     pub(crate) fn step(&mut self, driver: &mut impl Driver) {
         let time = driver.now();
         self.poll_commands(time);
+        self.poll_search(time);
         let was_introduced = self.peer.node.is_introduced();
         let mut observer = Observer::new(driver, &mut self.watchers);
         self.peer.step(&mut observer);
@@ -176,6 +185,9 @@ impl Station {
             if let Some(warning) = self.join_warning() {
                 log::warn!("{warning}");
             }
+        }
+        if !member_events.is_empty() {
+            self.update_search(time);
         }
         for event in member_events {
             self.handle_member_event(time, event);
@@ -205,7 +217,8 @@ impl Station {
 
     /// Returns the earliest timer deadline, other than that of the next view.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        [self.peer.deadline(), self.stop_at, self.key_changes.deadline()]
+        let (search, probation) = (self.search.deadline(), self.probation.deadline());
+        [self.peer.deadline(), self.stop_at, self.key_changes.deadline(), search, probation]
             .into_iter()
             .flatten()
             .min()
@@ -271,7 +284,7 @@ impl Station {
             node.members()
                 .any(|(it, state)| state != MemberState::Left && it.name != node.config().name)
         };
-        let expects_others = self.other_seeds > 0 || self.diagnostics.may_have_strangers;
+        let expects_others = self.has_other_seeds() || self.diagnostics.may_have_strangers;
         !self.confirmed && has_records && (expects_others || has_members())
             || node.has_stranded_records()
     }
@@ -300,23 +313,57 @@ impl Station {
         }
     }
 
-    /// Replaces the resolved seeds. `is_own` recognises the addresses of this peer.
-    pub(crate) fn set_seeds(
-        &mut self,
-        time: Now,
-        seeds: Seeds,
-        is_own: impl Fn(&SocketAddr) -> bool,
-    ) {
-        self.diagnostics.set_seeds(&seeds.addrs, self.peer.node.config().addr);
-        let others = seeds.addrs.iter().copied().filter(|seed| !is_own(seed));
-        self.other_seeds = others.clone().count() + seeds.unresolved.len();
-        self.peer.note_seeds(others.collect(), seeds.unresolved.clone());
+    /// Replaces the resolved seeds. `is_own` recognises those that stand for this peer.
+    pub(crate) fn set_seeds(&mut self, time: Now, seeds: Seeds, is_own: impl Fn(SeedAddr) -> bool) {
         // A seed file without a usable entry leaves only a warning.
-        if !(seeds.unresolved.is_empty() && seeds.warnings.is_empty()) {
+        if seeds != Seeds::default() {
             self.peer.node.expect_others();
         }
-        self.peer.node.set_seeds(time, seeds.addrs.clone());
-        (self.seeds, self.view_stale) = (seeds, true);
+        self.search.set_seeds(seeds, is_own, time);
+        self.update_search(time);
+        self.note_seeds();
+        self.view_stale = true;
+    }
+
+    /// Returns whether the seeds should be resolved often, because they may lead to missing peers.
+    pub(crate) const fn is_searching(&self) -> bool {
+        self.search.is_apart || self.probation.is_clearing
+    }
+
+    fn has_other_seeds(&self) -> bool {
+        !(self.other_seeds.0.is_empty() && self.other_seeds.1.is_empty())
+    }
+
+    fn update_search(&mut self, time: Now) {
+        self.search.update(&mut self.peer.node, time);
+        self.probation.update(&self.search, &self.peer.node, time);
+        let others = (self.search.others(&self.peer.node), self.search.resolved.unresolved.clone());
+        if others != self.other_seeds {
+            self.other_seeds = others;
+            self.note_seeds();
+        }
+    }
+
+    fn note_seeds(&mut self) {
+        self.peer.note_seeds(self.other_seeds.0.clone(), self.other_seeds.1.clone());
+    }
+
+    fn poll_search(&mut self, time: Now) {
+        if self.search.deadline().is_some_and(|at| at <= time.at) {
+            self.update_search(time);
+            let is_silent = Bug::SkipsSweep.is(self.peer.bugs);
+            for addr in self.search.sweep(&self.peer.node, time).into_iter().filter(|_| !is_silent)
+            {
+                self.peer.node.greet(time, addr);
+            }
+        }
+        let was_clearing = self.probation.is_clearing;
+        if self.probation.poll(&self.search, &self.peer.node, time, self.peer.bugs) {
+            self.shared.registry.clear_shared();
+        }
+        if was_clearing != self.probation.is_clearing {
+            self.expedite_view();
+        }
     }
 
     fn poll_commands(&mut self, time: Now) {
@@ -358,6 +405,10 @@ impl Station {
             }
             Command::Refresh(reply) => self.refresh_waiters.push(reply),
             Command::Seeds(specs) => self.new_seeds = Some(specs),
+            Command::Siblings(addrs) => {
+                self.search.siblings = addrs;
+                self.update_search(time);
+            }
             #[cfg(feature = "sim")]
             Command::Panic => panic!("panic injected by a test"),
             Command::Forget(peer, reply) => {
@@ -390,6 +441,9 @@ impl Station {
                     if old.boot == new.boot { "member moved" } else { "member restarted" };
                 self.note_successor(old, &new, time);
                 log::info!(peer = %new.name, addr = %new.addr, "{message}");
+            }
+            MemberEvent::Moved { addr } if !self.peer.node.joined() => {
+                log::info!(%addr, "this peer's advertised address changed");
             }
             MemberEvent::Moved { addr } => {
                 log::warn!(%addr, "this peer's advertised address changed");
@@ -449,8 +503,10 @@ impl Station {
     }
 
     pub(crate) fn publish_view(&mut self, time: Now, surroundings: &dyn Surroundings) {
+        self.diagnostics.is_clearing = self.probation.is_clearing;
         self.diagnostics.update(
             &self.peer.node,
+            &self.search,
             time,
             self.searching_since,
             surroundings.attachment(),

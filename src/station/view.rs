@@ -12,7 +12,7 @@ use weft_proto::stream::OriginState;
 use weft_proto::time::Now;
 
 use super::sources::REPEATERS;
-use super::{Station, Surroundings};
+use super::{Attachment, Station, Surroundings, silence};
 use crate::view::{
     Flushes, HorizonPolicy, HorizonStatus, Member, MemberState, Metrics, MulticastStatus,
     SocketStatus, Status, StreamState, StreamStatus, View,
@@ -49,7 +49,33 @@ impl Station {
         let (built_at, horizon) =
             (self.shared.registry.runtime.monotonic_nanos(), self.horizon_status());
         let paths = self.paths(now, status.multicast.is_some(), metrics.kernel_drops, built_at);
-        View { built_at, status, metrics, members, absent, horizon, vector_clock, paths }
+        let (is_seed, silence) =
+            (self.search.is_seed(&self.peer.node, now), self.silence(now, surroundings));
+        View {
+            built_at,
+            status,
+            metrics,
+            members,
+            absent,
+            horizon,
+            vector_clock,
+            paths,
+            is_seed,
+            silence,
+        }
+    }
+
+    /// Explains why a peer that expects other hosts has none among its members.
+    fn silence(&self, now: Now, surroundings: &dyn Surroundings) -> Option<String> {
+        match surroundings.attachment() {
+            Attachment::Udp { bound, .. } if self.search.is_apart && self.has_other_seeds() => {
+                Some(silence::explain(&self.search, &self.peer.node, now, bound).join("; "))
+            }
+            _ if self.peer.node.live_members() == 0 && !self.needs_seed => {
+                Some("no other peer has responded yet".to_owned())
+            }
+            _ => None,
+        }
     }
 
     /// Returns the down peers that the horizon still misses. Each view passes their names on to the

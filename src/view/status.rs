@@ -28,6 +28,10 @@ pub(crate) struct View {
     /// The applied position in every stream. `status` lists only a limited number of them.
     pub(crate) vector_clock: VectorClock,
     pub(crate) paths: Paths,
+    /// Whether one of the seeds stands for this peer.
+    pub(crate) is_seed: bool,
+    /// Why this peer has no member on another host, if it expects one.
+    pub(crate) silence: Option<String>,
 }
 
 /// The state of a member, according to this peer's SWIM failure detector.

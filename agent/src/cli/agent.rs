@@ -68,7 +68,8 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
     "Examples:
   weft agent --name a
   weft agent --name b --bind 127.0.0.1:7947 --seed 127.0.0.1:7946 --http 127.0.0.1:7981
-  weft agent --bind 10.0.0.5:7946 --key-file /etc/weft/key --seed weft.internal:7946
+  weft agent --key-file /etc/weft/key --seed web-1,web-2
+  weft agent --key-file /etc/weft/key --multicast 239.255.7.9:7946
   weft agent --broker redis://127.0.0.1:6379
   weft agent --replicated carts --replicated-dir /var/lib/weft
   weft agent --replicated 'carts causal'

@@ -126,6 +126,7 @@ fn load(
 fn resolve(layers: &[&Layer]) -> Result<AgentConfig, ConfigError> {
     let resolver = Resolver::new(layers);
     let mut config = AgentConfig::resolve(&resolver)?;
+    config.choose_default_ip();
     config.resp.raise_default_limit(&mut config.replicated_limit);
     config.warnings.extend(settings::durations().filter_map(|it| resolver.unit_warning(it)));
     let warnings = validate::validate(&config)?;

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
+use weft::setting::value::Seed;
 use weft::{InvalidSeed, SeedSpec};
 
 use super::error::{ConfigError, one_line};
@@ -106,10 +107,10 @@ impl<'a> Resolver<'a> {
 
     /// Parses a seed. Host names are resolved later, while the agent runs.
     pub(super) fn seed(&self, setting: Setting, text: &str) -> Result<String, String> {
-        let seed = match text.parse().map_err(|error: InvalidSeed| error.to_string())? {
-            SeedSpec::File(path) => SeedSpec::File(self.path(setting, &path, PathKind::File)?),
-            seed => seed,
-        };
+        let mut seed: Seed = text.parse().map_err(|error: InvalidSeed| error.to_string())?;
+        if let SeedSpec::File(path) = &mut seed.spec {
+            *path = self.path(setting, path, PathKind::File)?;
+        }
         Ok(seed.to_string())
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 pub(crate) use weft::setting::secret::{Secret, parse_keys, read_secret, secret_file_name};
-use weft::setting::secret::{parse_key, parse_keyring};
+use weft::setting::secret::{parse_key, parse_keyring, read_keyring};
 use weft::{Key, text};
 use weft_proto::id::Label;
 
@@ -47,7 +47,11 @@ impl Sourced<SecretConfig> {
 /// Reads the mesh keys. The first one encrypts outgoing packets. Returns an empty list if
 /// encryption is not configured.
 pub(crate) fn read_keys(secret: &Sourced<SecretConfig>) -> Result<Vec<Key>, ConfigError> {
-    Ok(secret.read(parse_keyring)?.unwrap_or_default())
+    match &secret.value {
+        SecretConfig::File(path) => read_keyring(path)
+            .map_err(|problem| ConfigError::BadValue { origin: secret.origin.clone(), problem }),
+        _ => Ok(secret.read(parse_keyring)?.unwrap_or_default()),
+    }
 }
 
 /// Encryption keys for links to other regions.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use weft::broker::DynBroker;
+use weft::setting::address::default_ip;
 use weft::{
     DEFAULT_PORT, FailureDetector, Gateway, GatewayBuilder, HealthRules, HorizonPolicy, Key, Mesh,
     MeshBuilder, Multicast, Scope,
@@ -31,7 +32,7 @@ use super::replicated;
 use super::resolver::Resolver;
 use super::resp::{self, RespConfig};
 use super::schema::Shape::{Fraction, List, Number, Switch, Text};
-use super::schema::{Setting, Sourced};
+use super::schema::{Setting, SettingSource, Sourced};
 use super::secret::{LinkKeys, SecretConfig};
 use super::sink::{self, SinkConfig};
 use super::source::{self, Sources};
@@ -99,7 +100,10 @@ settings! {
     broker: Option<SecretUrl> = url(broker::parse) => print::url(broker);
 
     ["Network"]
-    /// UDP address to listen on [default: 127.0.0.1:7946]
+    /// UDP address to listen on [default: the first free port from 7946]
+    ///
+    /// By default, an agent with a key listens on all addresses if it has a seed on another host,
+    /// --multicast or --advertise. Any other listens on 127.0.0.1.
     ///
     /// :PORT listens on all IPv4 addresses, a port alone on 127.0.0.1, and an IP alone on port 7946.
     ///
@@ -125,9 +129,10 @@ settings! {
     /// Hostnames are resolved every 30 s, and every second while the agent is alone, so a seed may
     /// start later. A seed file has one seed per line and is also reread periodically.
     ///
-    /// The default port is 7946, and a port alone means loopback. A seed needs its port if it
-    /// follows a file in the same flag, or is a name of 16 or more characters without a dot. A
-    /// hostname that does not resolve causes a warning in the log and in `weft status`.
+    /// A seed without a port stands for ports 7946 to 8010, and a port alone means loopback. A seed
+    /// needs its port if it follows a file in the same flag, or is a long name without a dot that
+    /// looks like a secret. A hostname that does not resolve causes a warning in the log and in
+    /// `weft status`.
     SEED = flag("seed", List, "SEED").unsplit_if(value::is_one_seed).essential(),
     seeds: Vec<String> = list(|text| resolver.seed(SEED, text)) => print::list(seeds);
     /// Live members, including this peer, needed to become ready [default: 1]
@@ -154,7 +159,7 @@ settings! {
     /// File with the encryption keys, one per line [default: none]
     ///
     /// The first key encrypts outgoing packets, and all keys decrypt. The file must not be
-    /// group-writable or accessible to other users. Generate a key with `weft keys new`. WEFT_KEY
+    /// group-writable or accessible to other users, unless it is a container's secret. Generate a key with `weft keys new`. WEFT_KEY
     /// can supply a key instead; there is no flag for it, because other users can read flags.
     KEY_FILE = flag("key-file", Text, "FILE").essential(),
     keys: SecretConfig = secret(KEY) => print::secret_file(keys);
@@ -397,7 +402,7 @@ pub(super) const ALIASES: [Setting; 3] = [HELD, HELD_DIR, HELD_LIMIT];
 /// The default of `push-ttl` and `compare-every`, as in the library.
 const GATEWAY_PERIOD_DEFAULT: Duration = Duration::from_secs(300);
 
-/// Default mesh address. It is loopback, so that exposing a peer requires explicit configuration.
+/// Default mesh address. It is loopback, so that exposing a peer requires a key or a flag.
 const BIND_DEFAULT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), DEFAULT_PORT);
 /// Default address of the admin API.
@@ -465,11 +470,28 @@ impl FromArgMatches for Flags {
 }
 
 impl AgentConfig {
+    /// Replaces the default address as a service does. Without a key, the agent stays on loopback.
+    pub(super) fn choose_default_ip(&mut self) {
+        let is_default = self.bind.origin == SettingSource::Default && self.broker.value.is_none();
+        if is_default && self.keys.value != SecretConfig::None {
+            let group = match self.multicast.value {
+                MulticastConfig::Group(group) => Some(group),
+                MulticastConfig::Off => None,
+            };
+            let ip = default_ip(&self.seeds.value, [self.advertise.value, group], false);
+            self.bind.value.set_ip(ip);
+        }
+    }
+
     /// Returns a mesh builder with these settings and the given encryption keys and broker.
     pub(crate) fn mesh_builder(&self, keys: Vec<Key>, broker: Option<DynBroker>) -> MeshBuilder {
         let builder = Mesh::builder(self.cluster.value.as_str());
         let builder = match broker {
             Some(broker) => builder.broker(broker).start_during_outage(true),
+            None if self.bind.origin == SettingSource::Default => {
+                let name = self.name.value.is_none().then_some(host_name as fn(_) -> _);
+                builder.place_agent(self.bind.value.ip(), name)
+            }
             None => builder.bind(self.bind.value),
         };
         let mut builder = builder
@@ -591,22 +613,30 @@ impl AgentConfig {
         if let Some(name) = &self.name.value {
             return Some(name.to_string());
         }
-        let system = rustix::system::uname();
-        let host = system.nodename().to_str().ok()?.trim();
         // The admin API has the only port that distinguishes the agents of a host over a broker.
-        let (port, default_port) = match (&self.broker.value, self.http.value) {
-            (None, _) => (self.bind.value.port(), DEFAULT_PORT),
-            (Some(_), HttpListen::At(addr)) => (addr.port(), HTTP_DEFAULT.port()),
-            (Some(_), HttpListen::Off) => return None,
-        };
-        let name = match port {
-            0 => return None,
-            port if port == default_port => host.to_owned(),
-            port => format!("{host}-{port}"),
-        };
-        // A hostname that is not a valid peer name must not prevent startup.
-        PeerName::new(&name).ok().map(|name| name.to_string())
+        match (&self.broker.value, self.http.value) {
+            (None, _) => host_name(self.bind.value.port()),
+            (Some(_), HttpListen::At(addr)) => name_with_port(addr.port(), HTTP_DEFAULT.port()),
+            (Some(_), HttpListen::Off) => None,
+        }
     }
+}
+
+/// Returns the default name of an agent on a UDP port.
+fn host_name(port: u16) -> Option<String> {
+    name_with_port(port, DEFAULT_PORT)
+}
+
+fn name_with_port(port: u16, default_port: u16) -> Option<String> {
+    let system = rustix::system::uname();
+    let host = system.nodename().to_str().ok()?.trim();
+    let name = match port {
+        0 => return None,
+        port if port == default_port => host.to_owned(),
+        port => format!("{host}-{port}"),
+    };
+    // A hostname that is not a valid peer name must not prevent startup.
+    PeerName::new(&name).ok().map(|name| name.to_string())
 }
 
 fn declarations() -> impl Iterator<Item = Declaration> {

@@ -22,10 +22,24 @@ pub(super) fn validate(config: &AgentConfig) -> Result<Vec<String>, ConfigError>
         strong::validate(config)?,
         broker::flag_warning(&config.broker),
         broker::flag_warning(&config.gateway_broker),
+        multicast_warning(config),
         link_warning(config),
         link_key_warning(&config.link_key, &config.links.value),
     ];
     Ok(warnings.into_iter().flatten().collect())
+}
+
+/// Detects a group that is meant to reach other hosts, on an agent that stays on loopback.
+fn multicast_warning(config: &AgentConfig) -> Option<String> {
+    let is_local =
+        config.bind.origin == SettingSource::Default && config.bind.value.ip().is_loopback();
+    (is_local && config.multicast.value != MulticastConfig::Off).then(|| {
+        format!(
+            "{}: the agent is on loopback, so multicast reaches no other host; add --key-file, or \
+             --bind :7946 with --insecure",
+            config.multicast.origin
+        )
+    })
 }
 
 /// Detects an address without its region, as in `us=a:7990,b:7990`. It is a valid region name.

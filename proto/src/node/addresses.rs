@@ -62,6 +62,12 @@ impl Node {
         self.drain_members(now);
     }
 
+    /// Declares that the driver's socket now supports both IP versions.
+    #[doc(hidden)]
+    pub const fn reach_all(&mut self) {
+        (self.config.reach, self.routes.reach) = (Reach::All, Reach::All);
+    }
+
     /// Returns the latest hello reply of the last minute, which shows this peer's observed address.
     #[must_use]
     pub fn answered(&self, now: Now) -> Option<&Answered> {

@@ -47,6 +47,7 @@ mod outputs;
 mod pull_server;
 mod reassembly;
 mod receive;
+mod refusals;
 mod resume;
 mod retirement;
 mod transfers;
@@ -91,6 +92,7 @@ use self::outage::Confirmations;
 use self::outputs::Outputs;
 use self::pull_server::PullServer;
 use self::reassembly::Reassembly;
+use self::refusals::Refusals;
 use self::resume::Resume;
 use self::retirement::Retirements;
 use self::transmit::SendState;
@@ -128,6 +130,7 @@ pub struct Node {
     gate: Gate,
     trust: Trust,
     peer_keys: PeerKeys,
+    refusals: Refusals,
     routes: Routes,
     futile_hellos: FutileHellos,
     previous_streams: PreviousStreams,
@@ -214,6 +217,7 @@ impl Node {
             gate,
             trust: Trust::new(&mut rng),
             peer_keys: PeerKeys::default(),
+            refusals: Refusals::default(),
             routes: Routes::new(config.reach),
             futile_hellos: FutileHellos::default(),
             previous_streams: PreviousStreams::default(),
@@ -344,6 +348,15 @@ impl Node {
         }
         self.membership.set_seeds(now.at, seeds);
         self.drain_members(now);
+    }
+
+    /// Sends one hello to an address at which a peer may listen. Unlike a seed, it is not retried.
+    #[doc(hidden)]
+    pub fn greet(&mut self, now: Now, addr: SocketAddr) {
+        if self.lifecycle.is_staying() {
+            self.membership.send_hello(now.at, addr);
+            self.drain_members(now);
+        }
     }
 
     /// Declares that other peers may exist although no seed has an address yet. The watermark then

@@ -67,12 +67,17 @@ impl Node {
             return Err(DropReason::Oversized);
         }
         let decoded = Header::decode(datagram, self.config.wire_version, self.config.cluster.tag());
+        if matches!(decoded, Err(DropReason::NotWeft)) && self.take_refusal(now.at, addr, datagram)
+        {
+            return Ok(());
+        }
         // Several meshes may share a multicast group.
         if via == Via::Unicast
             && matches!(decoded, Err(DropReason::ForeignCluster))
             && let Some(packet) = self.evidence_in(now.at, (addr, datagram), body)
         {
             self.peer_keys.record_foreign_cluster(packet);
+            self.refuse(now.at, addr, datagram);
         }
         if matches!(decoded, Err(DropReason::FutureVersion | DropReason::PastVersion))
             && let Some(packet) = self.evidence_in(now.at, (addr, datagram), body)
@@ -92,6 +97,9 @@ impl Node {
             && let Some(packet) = self.evidence_in(now.at, (addr, datagram), body)
         {
             self.peer_keys.record_unknown_key(packet, KeyId::new(header.key_id));
+            if via == Via::Unicast {
+                self.refuse(now.at, addr, datagram);
+            }
         }
         if self.config.bugs().seal_off && decrypted == Err(DropReason::BadTag) {
             body.clear();

@@ -107,7 +107,7 @@ impl Node {
                 return Some(to);
             }
             if !self.spread.is_gathering() {
-                return None;
+                return self.refusals.poll_transmit(buf).map(Destination::One);
             }
             self.close_batch(now);
             // Without receivers, closing a batch creates no job.

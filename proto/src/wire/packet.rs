@@ -21,6 +21,8 @@ pub const OLDEST_VERSION: u8 = 2;
 pub const HEADER_BYTES: usize = 40;
 /// Length of the prelude at the start of the body, in bytes (W-4).
 pub const PRELUDE_BYTES: usize = 16;
+/// Where the header has the cluster tag (W-1).
+const CLUSTER_OFFSET: usize = 8;
 
 /// The cleartext packet header (W-1), which is authenticated as associated data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +92,12 @@ impl Header {
             return Err(DropReason::ForeignCluster);
         }
         Ok((header, reader.rest()))
+    }
+
+    /// Decodes a header of the current version, whichever cluster it belongs to.
+    pub(crate) fn peek(datagram: &[u8]) -> Option<Self> {
+        let cluster = ClusterTag(Reader::new(datagram.get(CLUSTER_OFFSET..)?).u64().ok()?);
+        Some(Self::decode(datagram, VERSION, cluster).ok()?.0)
     }
 }
 

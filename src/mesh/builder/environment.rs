@@ -2,13 +2,40 @@
 
 use std::path::Path;
 
-use super::{MeshBuilder, node_policy};
+use super::{MeshBuilder, Program, node_policy};
 use crate::net::BindError;
 use crate::run::{Multicast, StartError};
-use crate::seeds::SeedSpec;
 use crate::setting::variables::{InvalidSetting, Variables};
-use crate::setting::{path, secret, value};
+use crate::setting::{secret, value};
 use crate::types::Scope;
+
+/// The variables that Python reads itself, because arguments of `configure` override them.
+const WORKER_ARGUMENTS: [&str; 7] = [
+    "WEFT_CLUSTER",
+    "WEFT_SEED",
+    "WEFT_KEY",
+    "WEFT_KEY_FILE",
+    "WEFT_BIND",
+    "WEFT_ADVERTISE",
+    "WEFT_HORIZON",
+];
+/// The further variables that a worker obeys, in groups that depend on each other.
+const WORKER_OPTIONS: [&[&str]; 5] = [
+    &["WEFT_REGION"],
+    &["WEFT_ZONE"],
+    &["WEFT_FAILURE_DETECTOR"],
+    &["WEFT_PROBE_INTERVAL"],
+    &["WEFT_MULTICAST", "WEFT_MULTICAST_INTERFACE"],
+];
+/// The variables that a worker does not obey, with the reason.
+const NOT_FOR_WORKERS: [(&str, &str); 6] = [
+    ("WEFT_NAME", "each worker generates its name"),
+    ("WEFT_MIN_MEMBERS", "a worker caches once it has reached a seed"),
+    ("WEFT_INSECURE", "workers on several hosts need a key"),
+    ("WEFT_BROKER", "workers use UDP"),
+    ("WEFT_SEPARATE_REGIONS", "workers form one mesh in all regions"),
+    ("WEFT_SCOPE", "workers form one mesh in all regions"),
+];
 
 impl MeshBuilder {
     /// Applies the `WEFT_*` environment variables, which the agent and Python also read.
@@ -18,7 +45,7 @@ impl MeshBuilder {
     ///
     /// | Variable | Sets | Example |
     /// | --- | --- | --- |
-    /// | `WEFT_SEED` | [`seeds`](Self::seeds) | `web-1,web-2:7946` |
+    /// | `WEFT_SEED` | [`seeds`](Self::seeds) | `web-1,web-2` |
     /// | `WEFT_KEY_FILE`, or the keys in `WEFT_KEY` | [`key_file`](Self::key_file) | `weft.key` |
     /// | `WEFT_BIND` | [`bind`](Self::bind) | `:7947` |
     /// | `WEFT_ADVERTISE` | [`advertise`](Self::advertise) | `10.0.0.5` |
@@ -30,9 +57,9 @@ impl MeshBuilder {
     /// have set, so call this last. An empty variable counts as unset, and an invalid one makes
     /// [`start`](Self::start) fail with [`StartError::Setting`].
     ///
-    /// Without a bind address, a peer that may have other hosts to talk to listens on port 7946 of
-    /// all interfaces. Any other takes the first free loopback port from 7946 to 7977, and uses the
-    /// occupied ones as seeds.
+    /// Without a bind address, a peer that may have other hosts to talk to listens on all
+    /// interfaces, on the first free port from 7946 to 8010. Any other takes the first free loopback
+    /// port from 7946 to 7977, and uses the occupied ones as seeds.
     ///
     /// # Examples
     ///
@@ -52,7 +79,8 @@ impl MeshBuilder {
     ///
     /// The file has one key per line, as `weft keys new` or `openssl rand -hex 32` prints it, and
     /// `#` starts a comment. If it is unreadable, invalid, group-writable or accessible to other
-    /// users, [`start`](Self::start) fails with [`StartError::Setting`].
+    /// users, [`start`](Self::start) fails with [`StartError::Setting`]. A secret that Docker or
+    /// Kubernetes has mounted can have any mode.
     #[must_use]
     pub fn key_file(mut self, path: impl AsRef<Path>) -> Self {
         match secret::read_keyring(path.as_ref()) {
@@ -62,8 +90,33 @@ impl MeshBuilder {
         self
     }
 
+    /// Applies the variables that Python does not read itself. One that it cannot use causes a
+    /// warning, since it may be meant for an agent. Not part of the public API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn worker_env(mut self, is_networked: bool) -> Self {
+        let env = Variables::new(std::env::vars_os());
+        let mut ignored = Vec::new();
+        ignored.extend(WORKER_ARGUMENTS.iter().filter_map(|name| env.get(name, |_| Ok(())).err()));
+        ignored
+            .extend(WORKER_OPTIONS.iter().filter_map(|names| self.apply(&env.only(names)).err()));
+        if (!is_networked || self.keys.is_empty()) && self.multicast.take().is_some() {
+            ignored.push(InvalidSetting::new("WEFT_MULTICAST", "it needs WEFT_KEY_FILE"));
+        }
+        for (name, reason) in NOT_FOR_WORKERS {
+            let refuse = |text: &str| match value::switch(text) {
+                Ok(false) => Ok(()),
+                _ => Err(reason.to_owned()),
+            };
+            ignored.extend(env.get(name, refuse).err());
+        }
+        self.ignored_variables =
+            ignored.into_iter().map(|it| StartError::from(it).to_string()).collect();
+        self
+    }
+
     pub(super) fn with_variables(mut self, variables: &Variables) -> Self {
-        self.uses_environment = true;
+        self.program = Some(Program::Service);
         self.invalid_variable = self.apply(variables).err();
         self
     }
@@ -90,7 +143,7 @@ impl MeshBuilder {
         set(&mut self.zone, env.get("WEFT_ZONE", label)?);
         set(&mut self.separate_regions, env.get("WEFT_SEPARATE_REGIONS", value::switch)?);
         set(&mut self.scopes, env.list("WEFT_SCOPE", scope)?);
-        set(&mut self.seeds, env.list("WEFT_SEED", seed)?);
+        set(&mut self.seeds, env.list("WEFT_SEED", value::seed)?);
         set(&mut self.min_members, env.get("WEFT_MIN_MEMBERS", value::member_count)?);
         set(&mut self.insecure, env.get("WEFT_INSECURE", value::switch)?);
         set(&mut self.horizon.policy, env.get("WEFT_HORIZON", value::horizon)?.map(node_policy));
@@ -151,8 +204,7 @@ pub(super) fn name_variable(error: StartError) -> StartError {
         ),
         StartError::Bind(BindError::InUse { .. }) => (
             "WEFT_BIND",
-            format!("{error}; give each process on a host its own port, as in WEFT_BIND=:7947, and \
-                 name another peer in WEFT_SEED"),
+            format!("{error}; unset the variable, so that each process takes its own port"),
         ),
         StartError::Bind(_) => ("WEFT_BIND", format!("{error}; choose another address")),
         StartError::Advertise(_) | StartError::BrokerConflict("advertise") => {
@@ -172,12 +224,5 @@ pub(super) fn name_variable(error: StartError) -> StartError {
 fn set<T>(setting: &mut T, value: Option<impl Into<T>>) {
     if let Some(value) = value {
         *setting = value.into();
-    }
-}
-
-fn seed(text: &str) -> Result<String, String> {
-    match text.parse::<SeedSpec>().map_err(|error| error.to_string())? {
-        SeedSpec::File(file) => Ok(SeedSpec::File(path::expand_home(&file)?).to_string()),
-        seed => Ok(seed.to_string()),
     }
 }

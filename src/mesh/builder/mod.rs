@@ -17,6 +17,7 @@ use weft_proto::id::{Boot, ClusterName, InvalidName, Label, PeerName};
 use weft_proto::key::{Key, Keyring};
 use weft_proto::limits::{LOG_BYTES_DEFAULT, LOG_BYTES_MIN, PACKET_BYTES_MAX, PACKET_BYTES_SAFE};
 
+use self::placement::Program;
 use super::Mesh;
 use super::plan::Plan;
 use super::profile::Profile;
@@ -31,7 +32,7 @@ use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
 use crate::run::{self, Multicast, Settings, SourceFile, StartError, random_bytes};
 use crate::runtime::Runtime;
-use crate::seeds::InvalidSeed;
+use crate::seeds::Seed;
 use crate::setting::variables::InvalidSetting;
 use crate::station::Capacities;
 use crate::types::{FailureDetector, MeshTiers, Scope, Scopes, Tier};
@@ -72,7 +73,10 @@ pub struct MeshBuilder {
     bind: SocketAddr,
     /// Whether `bind` was set, even if to its default.
     has_bind: bool,
-    uses_environment: bool,
+    /// Set if Weft chooses the address.
+    program: Option<Program>,
+    /// The problems of the variables that a Python worker does not obey.
+    ignored_variables: Vec<String>,
     /// Whether `WEFT_BROKER` is set.
     expects_broker: bool,
     invalid_variable: Option<InvalidSetting>,
@@ -136,7 +140,8 @@ impl MeshBuilder {
             name: None,
             bind: SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT)),
             has_bind: false,
-            uses_environment: false,
+            program: None,
+            ignored_variables: Vec::new(),
             expects_broker: false,
             invalid_variable: None,
             invalid_key_file: None,
@@ -210,12 +215,16 @@ impl MeshBuilder {
     ///
     /// A seed has one of these forms:
     ///
-    /// - `ip:port` or `[ipv6]:port`.
-    /// - `host:port`. All of its addresses are used, and it is resolved again every 30 seconds.
+    /// - `host`, `ip` or `[ipv6]`: every peer on that host's ports 7946 to 8010. All addresses of a
+    ///   name are used, and it is resolved again every 30 seconds.
+    /// - The same with `:port`: only the peer on that port.
     /// - `file:PATH`. The file lists one seed per line and is read again every 30 seconds.
     ///
     /// While the peer has no other live member, it repeats both every second. It also retries
     /// sooner while a seed has never resolved.
+    ///
+    /// Until it has met another peer, a peer that is not itself a seed empties its caches twice a
+    /// second, because it may be missing invalidations.
     ///
     /// Call this once per seed; up to 256 are used. Seeds do not have to be running yet.
     #[doc(alias("join", "bootstrap"))]
@@ -666,11 +675,13 @@ impl MeshBuilder {
     /// reported as warnings in [`Mesh::status`].
     pub async fn start(self) -> Result<Mesh, StartError> {
         self.check_environment()?;
-        if self.uses_environment {
-            // Boxed, because it holds several copies of the builder.
-            return Box::pin(self.start_placed()).await.map_err(environment::name_variable);
+        let Some(program) = self.program else { return self.start_as_set().await };
+        // Boxed, because it holds several copies of the builder.
+        let started = Box::pin(self.start_placed(program)).await;
+        match program {
+            Program::Service => started.map_err(environment::name_variable),
+            Program::Agent(_) | Program::Worker(_) => started,
         }
-        self.start_as_set().await
     }
 
     async fn start_as_set(self) -> Result<Mesh, StartError> {
@@ -764,6 +775,8 @@ impl MeshBuilder {
         let zone = Label::new(&self.zone).map_err(|e| InvalidName { what: "zone", ..e })?;
         let warning = if self.standalone {
             Profile::warn("standalone", &self.network_settings())
+        } else if !self.ignored_variables.is_empty() {
+            Some(Profile::log(format!("ignoring {}", self.ignored_variables.join("; "))))
         } else {
             Profile::warn("networked", self.time.as_ref().map(|_| "clock").as_slice())
         };
@@ -837,8 +850,14 @@ impl MeshBuilder {
                 Err(StartError::Range { what, value, min, max })
             }
         };
-        let seeds: Result<Vec<_>, InvalidSeed> =
-            self.seeds.iter().map(|seed| seed.parse()).collect();
+        let mut seeds: Vec<Seed> =
+            self.seeds.iter().map(|seed| seed.parse()).collect::<Result<_, _>>()?;
+        if let Some(Program::Worker(_)) = self.program {
+            seeds.iter_mut().for_each(|seed| seed.is_range = true);
+        }
+        let follows_seeds = !self.has_bind
+            && self.bind.ip() == Ipv4Addr::UNSPECIFIED
+            && (self.advertise, &self.multicast) == (None, &None);
         let is_external = |ip: IpAddr| !ip.is_loopback();
         let keys = Keyring::new(self.keys)?;
         if is_external(self.bind.ip()) && !self.insecure && keys.is_empty() {
@@ -881,7 +900,8 @@ impl MeshBuilder {
             node,
             bind: self.bind,
             advertise: self.advertise,
-            seeds: seeds?,
+            follows_seeds,
+            seeds,
             multicast: self.multicast,
             broker: self.broker,
             starts_during_outage: self.starts_during_outage,

@@ -1,75 +1,144 @@
-//! Chooses the address of a peer that is configured from the environment.
+//! Chooses the address and port of a service, an agent or a Python worker.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 
 use super::{DEFAULT_PORT, MeshBuilder};
 use crate::mesh::Mesh;
-use crate::net::BindError;
+use crate::net::{self, BindError};
 use crate::run::StartError;
-use crate::seeds::SeedSpec;
+use crate::seeds::{HOST_PORTS, Seed};
+use crate::setting::address::default_ip;
 use crate::setting::variables::InvalidSetting;
 
 /// The ports on which the copies of one host meet. They end below 8000, which other servers use.
 const LOCAL_PORTS: Range<u16> = DEFAULT_PORT..DEFAULT_PORT + 32;
 
+/// The kinds of program whose address Weft chooses. Each keeps the ports of its earlier releases,
+/// which firewalls allow.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Program {
+    /// It is configured from the environment.
+    Service,
+    /// It has a function for its default name, unless it was given a name.
+    Agent(Option<fn(u16) -> Option<String>>),
+    /// One of many on its host, with the port of its predecessor. It leaves the default port to an
+    /// agent, and any port in its settings is the first of a range.
+    Worker(Option<u16>),
+}
+
 impl MeshBuilder {
-    /// Starts the peer on an address from which it can reach its seeds.
-    pub(super) async fn start_placed(mut self) -> Result<Mesh, StartError> {
-        if !self.standalone && self.broker.is_none() {
-            if self.has_bind {
-                self.check_reach()?;
-            } else {
-                self.bind.set_ip(self.default_ip());
-                // Other hosts know only the default port, in their seeds and firewalls.
-                if self.bind.ip().is_loopback() {
-                    return self.start_among(LOCAL_PORTS.collect()).await;
-                }
-            }
-        }
-        self.start_as_set().await
+    /// Takes the first free port of `ip`, which `name` may turn into the peer's name. Not part of
+    /// the public API.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn place_agent(
+        mut self,
+        ip: IpAddr,
+        name: Option<fn(u16) -> Option<String>>,
+    ) -> Self {
+        self.bind.set_ip(ip);
+        self.program = Some(Program::Agent(name));
+        self
     }
 
-    /// Starts on the first free one of `ports`, with the occupied ones as seeds.
-    pub(super) async fn start_among(mut self, ports: Vec<u16>) -> Result<Mesh, StartError> {
-        let addrs = ports.into_iter().map(|port| SocketAddr::new(self.bind.ip(), port));
-        let (occupied, free): (Vec<_>, Vec<_>) = addrs.partition(|addr| {
-            UdpSocket::bind(addr).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
-        });
-        self.seeds.extend(occupied.iter().map(SocketAddr::to_string));
-        for addr in free {
-            match self.clone().bind(addr).start_as_set().await {
+    /// Takes `last_port` or the first free port of a range, which starts at that of `bind` if it
+    /// has one. Not part of the public API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn place_worker(
+        mut self,
+        bind: Option<(IpAddr, Option<u16>)>,
+        last_port: Option<u16>,
+    ) -> Self {
+        self.bind.set_port(bind.and_then(|(_, port)| port).unwrap_or(DEFAULT_PORT + 1));
+        if let Some((ip, _)) = bind {
+            self.bind.set_ip(ip);
+        }
+        (self.has_bind, self.program) = (bind.is_some(), Some(Program::Worker(last_port)));
+        self
+    }
+
+    /// Starts the peer on an address from which it can reach its seeds.
+    pub(super) async fn start_placed(mut self, program: Program) -> Result<Mesh, StartError> {
+        if self.standalone || self.broker.is_some() {
+            return self.start_as_set().await;
+        }
+        if !self.has_bind && !matches!(program, Program::Agent(_)) {
+            self.bind.set_ip(self.default_ip());
+        }
+        let first = self.bind.port();
+        let ports = match program {
+            Program::Worker(last) if first == 0 => last.into_iter().chain([0]).collect(),
+            Program::Worker(last) => {
+                let ports = first..=first.saturating_add(HOST_PORTS - 2);
+                last.filter(|port| ports.contains(port)).into_iter().chain(ports).collect()
+            }
+            _ if self.has_bind => {
+                self.check_reach()?;
+                return self.start_as_set().await;
+            }
+            _ if self.bind.ip().is_loopback() => LOCAL_PORTS.collect(),
+            _ => (DEFAULT_PORT..DEFAULT_PORT + HOST_PORTS).collect(),
+        };
+        self.start_among(program, ports).await
+    }
+
+    /// Starts on the first free one of `ports`.
+    pub(super) async fn start_among(
+        self,
+        program: Program,
+        ports: Vec<u16>,
+    ) -> Result<Mesh, StartError> {
+        let at = |port| SocketAddr::new(self.bind.ip(), port);
+        // The copies of a service on loopback find each other on any port, not only on lower ones.
+        let is_local_copy = matches!(program, Program::Service) && self.bind.ip().is_loopback();
+        let mut occupied = BTreeSet::from_iter(ports.iter().copied());
+        occupied.retain(|&port| is_local_copy && is_occupied(at(port)));
+        // A further process would otherwise be a second mesh, which nothing can find.
+        let is_unfindable = self.seeds.is_empty()
+            && self.multicast.is_none()
+            && !matches!(program, Program::Worker(_));
+        for &port in &ports {
+            if occupied.contains(&port) || is_occupied(at(port)) {
+                occupied.insert(port);
+                continue;
+            }
+            let mut builder = self.clone();
+            builder.bind = at(port);
+            if let Program::Agent(Some(name)) = program {
+                builder.name = name(port);
+            }
+            if !occupied.is_empty() && (is_local_copy || is_unfindable) {
+                // The neighbours may belong to other clusters, so this peer is a seed too.
+                let own = self.seeds.is_empty().then_some(port);
+                for port in occupied.iter().copied().chain(own) {
+                    builder.seeds.push(net::advertise_for(at(port))?.to_string());
+                }
+            }
+            match builder.start_as_set().await {
                 // Another copy is starting at the same time.
-                Err(StartError::Bind(BindError::InUse { .. })) => self.seeds.push(addr.to_string()),
+                Err(StartError::Bind(BindError::InUse { .. })) => _ = occupied.insert(port),
                 result => return result,
             }
         }
-        Err(BindError::InUse { addr: self.bind }.into())
+        let last = ports.last().copied().unwrap_or_default();
+        Err(BindError::AllInUse { first: self.bind, last }.into())
     }
 
-    /// Returns loopback unless another host may be involved, as the Python package does.
     pub(super) fn default_ip(&self) -> IpAddr {
         // The first host of a mesh needs no seeds.
         let awaits_hosts = self.seeds.is_empty() && (self.insecure || !self.keys.is_empty());
-        let mut addrs = self.advertise.into_iter().chain(self.multicast.iter().map(|it| it.group));
-        let is_local = !awaits_hosts
-            && addrs.clone().next().is_none()
-            && self.seed_specs().all(|seed| is_loopback(&seed));
-        let is_ipv6 = addrs.any(|addr| addr.is_ipv6())
-            || self.seed_specs().any(|seed| matches!(seed, SeedSpec::Addr(SocketAddr::V6(_))));
-        match (is_local, is_ipv6) {
-            (true, false) => Ipv4Addr::LOCALHOST.into(),
-            (true, true) => Ipv6Addr::LOCALHOST.into(),
-            (false, false) => Ipv4Addr::UNSPECIFIED.into(),
-            (false, true) => Ipv6Addr::UNSPECIFIED.into(),
-        }
+        let group = self.multicast.as_ref().map(|multicast| multicast.group);
+        default_ip(&self.seeds, [self.advertise, group], awaits_hosts)
     }
 
     /// Rejects a loopback address with a seed on another host, which would leave the peer alone.
     fn check_reach(&self) -> Result<(), InvalidSetting> {
-        let is_remote = |seed: &SeedSpec| !is_loopback(seed) && !matches!(seed, SeedSpec::File(_));
-        match self.seed_specs().find(is_remote) {
+        let mut seeds = self.seeds.iter().filter_map(|seed| seed.parse::<Seed>().ok());
+        match seeds.find(|seed| !seed.is_loopback() && seed.file().is_none()) {
             Some(seed) if self.bind.ip().is_loopback() => {
                 let (bind, port) = (self.bind, self.bind.port());
                 let problem = format!(
@@ -81,17 +150,12 @@ impl MeshBuilder {
             _ => Ok(()),
         }
     }
-
-    /// Omits malformed seeds, which the start reports.
-    fn seed_specs(&self) -> impl Iterator<Item = SeedSpec> {
-        self.seeds.iter().filter_map(|seed| seed.parse().ok())
-    }
 }
 
-fn is_loopback(seed: &SeedSpec) -> bool {
-    match seed {
-        SeedSpec::Addr(addr) => addr.ip().is_loopback(),
-        SeedSpec::Host { host, .. } => host.eq_ignore_ascii_case("localhost"),
-        SeedSpec::File(_) => false,
+/// Tries loopback in place of a wildcard, because the socket of a multicast group shares its port.
+fn is_occupied(mut addr: SocketAddr) -> bool {
+    if addr.ip().is_unspecified() {
+        addr.set_ip(Ipv4Addr::LOCALHOST.into());
     }
+    UdpSocket::bind(addr).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }

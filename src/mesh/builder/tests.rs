@@ -49,7 +49,7 @@ fn variables_have_the_effect_of_their_methods_with_any_padding() {
         .zone("z")
         .separate_regions()
         .scope("users = us".parse().unwrap())
-        .seeds(["a:7946", "b:1"])
+        .seeds(["a", "b:1"])
         .min_members(2)
         .insecure(true)
         .horizon_policy(HorizonPolicy::Strict)
@@ -138,13 +138,14 @@ fn default_address_is_loopback_unless_another_host_may_be_involved() {
 async fn copies_on_one_host_meet_even_after_the_first_is_replaced() {
     let ports = vec![ports::reserve().port(), ports::reserve().port()];
     let start = async |members| {
-        let mesh = shop("").start_among(ports.clone()).await.unwrap();
+        let mesh = shop("").start_among(Program::Service, ports.clone()).await.unwrap();
         assert!(mesh.ready().await);
         assert_eq!(mesh.status().members_alive, members);
         mesh
     };
     let (first, _second) = (start(1).await, start(2).await);
-    assert!(shop("").start_among(ports.clone()).await.is_err(), "no port is left");
+    let error = shop("").start_among(Program::Service, ports.clone()).await.unwrap_err();
+    assert!(error.to_string().contains("all in use"), "{error}");
     first.leave().await;
     let is_free = || UdpSocket::bind((Ipv4Addr::LOCALHOST, ports[0])).is_ok();
     weft_test_support::wait_until("the port is free", Duration::from_secs(60), is_free);
@@ -156,7 +157,9 @@ async fn key_file_is_read_in_any_text_encoding() {
     let (file, second) = (NamedTempFile::new().unwrap(), "AB".repeat(32));
     let text = format!("\u{feff}# Keys\r\n {KEY} # first\r\n\r\n{second}\t");
     let keys: [Key; 2] = [KEY.parse().unwrap(), second.parse().unwrap()];
-    for bytes in [text.encode_utf16().flat_map(u16::to_le_bytes).collect(), text.into_bytes()] {
+    let latin = [b"# cl\xe9\n", format!("{KEY}\u{2060}\n{second}").as_bytes()].concat();
+    let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [utf16, text.into_bytes(), latin] {
         std::fs::write(&file, bytes).unwrap();
         assert_eq!(Mesh::builder("shop").key_file(&file).keys, keys);
         assert_eq!(shop(&format!("KEY_FILE={}", file.path().display())).keys, keys);

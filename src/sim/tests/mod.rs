@@ -37,6 +37,7 @@ pub(super) mod replicated;
 mod resets;
 mod restarts;
 mod scenarios;
+mod seeds;
 mod siblings;
 mod snapshots;
 mod stale_values;

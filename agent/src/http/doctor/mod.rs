@@ -46,6 +46,7 @@ impl Doctor {
             let started_at = Instant::now();
             let joined = mesh.gates().into_iter().find(|gate| gate.name == "joined");
             let not_joined = joined.and_then(|gate| gate.reason);
+            let not_joined = not_joined.map(|reason| mesh.silence().unwrap_or(reason));
             let mut evidence =
                 Collector::new(&mesh).evidence(not_joined, runs.fetch_add(1, Relaxed)).await?;
             evidence.broker = Broker::of(&mesh);

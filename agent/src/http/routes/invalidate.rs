@@ -129,7 +129,9 @@ fn warnings(admin: &Admin, request: &InvalidateRequest) -> Vec<String> {
          not match the composed (NFC) spelling"
             .to_owned()
     });
-    [replicated, list, decomposed].into_iter().flatten().collect()
+    let alone = admin.mesh.silence().filter(|_| admin.mesh.status().members_alive == 1);
+    let alone = alone.map(|cause| format!("no other peer has the invalidation: {cause}"));
+    [alone, replicated, list, decomposed].into_iter().flatten().collect()
 }
 
 /// Publishes the invalidations of a request, and waits for other regions if requested.

@@ -9,6 +9,7 @@ mod encryption;
 mod flood;
 mod freshness;
 mod health;
+mod joining;
 mod loss;
 mod measurement;
 mod mtu;

@@ -75,3 +75,43 @@ fn flood_of_corrupted_headers_is_not_checked_without_limit() {
     packet[4] ^= 1;
     assert_eq!(evidence(&[1], &vec![packet; 100]), [true, false, false]);
 }
+
+/// Returns the responses of a node with key 1 to `count` copies of `packet` at one instant.
+fn responses(packet: &[u8], via: Via, count: usize) -> Vec<Vec<u8>> {
+    let (mut node, mut buf) = (Node::new(keyed(0, &[1]), start()), Vec::new());
+    let respond = |_| {
+        node.handle_datagram(start(), addr(1), via, packet);
+        node.poll_transmit(start(), &mut buf).map(|_| buf.clone())
+    };
+    (0..count).filter_map(respond).collect()
+}
+
+#[test]
+fn refusal_tells_the_sender_whether_its_key_or_cluster_is_wrong() {
+    let foreign =
+        |keys| NodeConfig { cluster: ClusterName::new("another").unwrap(), ..keyed(1, keys) };
+    for (config, start_bytes, reason) in [
+        (keyed(1, &[2]), [0x52, 1], DropReason::UnknownKey),
+        (keyed(1, &[]), [0x52, 1], DropReason::UnknownKey),
+        (foreign(&[1]), [0x52, 2], DropReason::ForeignCluster),
+    ] {
+        let (packet, refusal) =
+            (hello(config.clone()), [&start_bytes[..], &config.sender].concat());
+        assert_eq!(responses(&packet, Via::Unicast, 100), vec![refusal.clone(); 16]);
+        assert_eq!(responses(&packet, Via::Multicast, 1).len(), 0);
+        let refused_by = |config, datagram: &[u8]| {
+            let mut node = Node::new(config, start());
+            node.handle_datagram(start(), addr(0), Via::Unicast, datagram);
+            assert_eq!(node.refused_key(start()), None, "a refusal must not shut a peer out");
+            node.refused_by(start())
+        };
+        assert_eq!(refused_by(config.clone(), &refusal), Some((addr(0), reason)));
+        assert_eq!(refused_by(keyed(2, &[2]), &refusal), None, "it is for another process");
+        for length in 0..refusal.len() {
+            assert_eq!(refused_by(config.clone(), &refusal[..length]), None);
+        }
+    }
+    for keys in [&[2][..], &[]] {
+        assert_eq!(responses(&hello(foreign(keys)), Via::Unicast, 1).len(), 0, "a stranger");
+    }
+}

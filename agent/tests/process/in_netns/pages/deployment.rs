@@ -1,14 +1,17 @@
-//! Follows the deployment guide from top to bottom.
+//! Follows the guides to connecting hosts and to deployment from top to bottom.
 
 use super::machines::{Background, Machine, Machines, NAMES};
 use super::page::{Page, read};
 
 pub(super) const GUIDE: &str = "docs/operations/deployment.md";
+pub(super) const CONNECTING: &str = "docs/operations/connecting.md";
 
 const NOT_RUN: &[(&str, &str)] = &[
     ("sysctl -w net.core.", "changes the whole machine, not a namespace"),
     ("systemctl enable ", "needs a booted systemd; `start_unit` applies the unit's settings"),
     ("weft dashboard --agent http://10.0.0.5:8080/weft ", "needs the reader's own service"),
+    ("export WEFT_CLUSTER=", "is for a service; the suite `containers` runs two"),
+    ("gunicorn ", "needs the reader's own service"),
 ];
 
 /// The ID of the agent's user, from the range of `DynamicUser`.
@@ -18,7 +21,10 @@ const UNIT_USER: u32 = 61_234;
 #[ignore = "needs root"]
 fn deployment_guide_works_as_written() {
     let (mut page, mut hosts) = (Page::open(GUIDE), Machines::new());
-    for section in [one_machine, several_hosts, broker, operation, proxy, replicas, systemd] {
+    let mut connecting = Page::open(CONNECTING);
+    several_hosts(&mut connecting, &mut hosts);
+    connecting.finish(NOT_RUN);
+    for section in [one_machine, broker, operation, proxy, replicas, systemd] {
         section(&mut page, &mut hosts);
         hosts.kill_agents(&NAMES);
     }
@@ -36,7 +42,11 @@ fn one_machine(page: &mut Page, hosts: &mut Machines) {
 
 fn several_hosts(page: &mut Page, hosts: &mut Machines) {
     hosts.run(&page.take("mkdir"));
+    hosts.run(&page.take("weft wait"));
+    hosts.kill_agents(&NAMES);
+    hosts.run(&page.take("--multicast"));
     hosts.wait_for_mesh();
+    hosts.kill_agents(&NAMES);
 }
 
 fn broker(page: &mut Page, hosts: &mut Machines) {
@@ -48,7 +58,6 @@ fn broker(page: &mut Page, hosts: &mut Machines) {
 fn operation(page: &mut Page, hosts: &mut Machines) {
     hosts.write(&page.take("bind = "));
     hosts.run(&page.take("weft config check"));
-    hosts.run(&page.take("weft wait"));
     hosts.wait_for_mesh();
 
     // The later sections find their peers through this file.

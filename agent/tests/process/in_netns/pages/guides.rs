@@ -1,13 +1,13 @@
 //! The commands of other guides that connect agents.
 
-use super::deployment::GUIDE;
+use super::deployment::{CONNECTING, GUIDE};
 use super::machines::{Machines, NAMES};
 use super::page::Page;
 
 /// Returns hosts with the deployment guide's key and configuration, which the other guides assume.
 fn configured() -> Machines {
     let (mut page, mut hosts) = (Page::open(GUIDE), Machines::new());
-    hosts.run(&page.take("mkdir"));
+    hosts.run(&Page::open(CONNECTING).take("mkdir"));
     hosts.kill_agents(&NAMES);
     hosts.write(&page.take("bind = "));
     hosts

@@ -1,32 +1,28 @@
-//! Seed parsing and periodic resolution of DNS names and seed files.
+//! Periodic resolution of DNS names and seed files.
 //!
-//! A background task, separate from the event loop, resolves each [`SeedSpec`] and publishes the
+//! A background task, separate from the event loop, resolves each [`Seed`] and publishes the
 //! addresses and warnings as [`Seeds`]. Failures are never fatal: a name or file is retried
 //! indefinitely, and its last good result stays in use meanwhile. This module contacts no peers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::Duration;
 
-use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::SeedAddr;
+use super::spec::{InvalidSeed, PORT_MISSING, Seed, SeedSpec};
 use crate::file::read_text;
 use crate::log;
 use crate::text::{self, list};
 
-/// The UDP port of a peer, and of a seed that names none.
-pub(crate) const DEFAULT_PORT: u16 = 7946;
-const PORT_MISSING: &str = "the port is missing, and only a name with a dot can omit it here";
 /// Interval between DNS lookups and file reads. It matches the usual TTL of a headless service's
 /// DNS records.
 pub(crate) const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval while the peer has no other member, and so may be missing invalidations.
+/// The interval while the peer is cut off from its seeds, and so may be missing invalidations.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of seed addresses. A few suffice to join; 256 allow for a name that resolves to
 /// every peer.
@@ -39,38 +35,6 @@ const FILE_BYTES_MAX: u64 = 128 * 1024;
 const LOOKUPS_MAX: usize = 8;
 /// Timeout of one lookup, longer than a resolver needs for two servers and a retry.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum length of a DNS name.
-const HOST_BYTES_MAX: usize = 253;
-
-/// A parsed seed: a place to look for peers when joining a mesh.
-///
-/// Parse one from the text forms that [`MeshBuilder::seed`](crate::MeshBuilder::seed) accepts.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SeedSpec {
-    /// An IP address and port, such as `10.0.0.1:7946` or `[2001:db8::1]:7946`.
-    Addr(SocketAddr),
-    /// A DNS name and port, such as `weft.example.org:7946`. All of its addresses are used.
-    Host {
-        /// The DNS name.
-        host: String,
-        /// The port to use with each of the name's addresses.
-        port: u16,
-    },
-    /// A file with one seed per line, such as `file:/etc/weft/seeds`. `#` starts a comment.
-    File(PathBuf),
-}
-
-/// The error returned when a string cannot be parsed as a [`SeedSpec`].
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error(
-    "seed {value:?} is not valid: {problem}; a seed is \"ip:port\", \"[ipv6]:port\", \"host:port\" or \"file:PATH\""
-)]
-pub struct InvalidSeed {
-    /// The rejected text, truncated to 80 characters.
-    pub value: String,
-    /// A description of the problem.
-    pub problem: &'static str,
-}
 
 impl SeedSpec {
     /// Validates a seed file for `weft config check`, and returns a warning if it is empty.
@@ -91,86 +55,13 @@ impl SeedSpec {
     }
 }
 
-impl FromStr for SeedSpec {
-    type Err = InvalidSeed;
-
-    fn from_str(text: &str) -> Result<Self, InvalidSeed> {
-        let invalid = |problem| InvalidSeed { value: text.chars().take(80).collect(), problem };
-        if let Some(path) = text.strip_prefix("file:") {
-            if path.is_empty() {
-                return Err(invalid("the path is missing"));
-            }
-            return Ok(Self::File(path.into()));
-        }
-        if text.contains("://") {
-            return Err(invalid("a seed is not a URL, so remove the scheme"));
-        }
-        // A name is resolved, even `localhost`, because it can have addresses of both families.
-        let is_numeric = text.starts_with(|c: char| c.is_ascii_digit() || c == '[');
-        if let Some(addr) = text::address::parse(text, Some(DEFAULT_PORT)).filter(|_| is_numeric) {
-            return if addr.port() == 0 {
-                Err(invalid("port 0 cannot be contacted"))
-            } else if addr.ip().is_unspecified() {
-                Err(invalid("the unspecified address cannot be contacted"))
-            } else {
-                Ok(Self::Addr(addr))
-            };
-        }
-        if text.parse::<IpAddr>().is_ok() {
-            return Err(invalid("the brackets around the address are missing"));
-        }
-        if text.trim().contains(char::is_whitespace) {
-            return Err(invalid("it contains a space, but seeds are separated by commas"));
-        }
-        let (host, port) = text
-            .rsplit_once(':')
-            .map_or((text, Ok(DEFAULT_PORT)), |(host, port)| (host, port.parse()));
-        let port = match port {
-            Ok(0) => return Err(invalid("port 0 cannot be contacted")),
-            Ok(port) => port,
-            Err(_) => return Err(invalid("the port is not a number from 1 to 65535")),
-        };
-        check_host(host).map_err(invalid)?;
-        // A lookup would send a key or token to the name server.
-        if text::may_be_secret(text) {
-            return Err(invalid(PORT_MISSING));
-        }
-        Ok(Self::Host { host: host.to_owned(), port })
-    }
-}
-
-fn check_host(host: &str) -> Result<(), &'static str> {
-    if host.is_empty() {
-        return Err("the host is missing");
-    }
-    if host.len() > HOST_BYTES_MAX {
-        return Err("the host is longer than 253 bytes");
-    }
-    if !host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)) {
-        return Err("the host contains characters other than letters, digits, '-', '.' and '_'");
-    }
-    // Otherwise a mistyped address such as "10.0.0.300" would be looked up in DNS forever.
-    if host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
-        return Err("the host is neither an IP address nor a name");
-    }
-    Ok(())
-}
-
-impl fmt::Display for SeedSpec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Addr(addr) => addr.fmt(f),
-            Self::Host { host, port } => write!(f, "{host}:{port}"),
-            Self::File(path) => write!(f, "file:{}", path.display()),
-        }
-    }
-}
-
 /// The result of resolving the seeds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seeds {
     /// Up to [`SEED_ADDRS_MAX`] addresses, sorted and without duplicates.
-    pub(crate) addrs: Vec<SocketAddr>,
+    pub(crate) addrs: Vec<SeedAddr>,
+    /// Whether any come from a name server, whose answers can be out of date.
+    pub(crate) has_names: bool,
     /// Host names that have never resolved, and files that have never been read.
     pub(crate) unresolved: Vec<String>,
     /// The current problems. Each is also logged once when it first appears.
@@ -180,7 +71,7 @@ pub(crate) struct Seeds {
 /// Resolves seeds until it is stopped or dropped.
 #[derive(Debug)]
 pub(crate) struct Resolver {
-    specs: watch::Sender<Vec<SeedSpec>>,
+    specs: watch::Sender<Vec<Seed>>,
     seeds: watch::Receiver<Seeds>,
     is_alone: watch::Sender<bool>,
     task: JoinHandle<()>,
@@ -194,15 +85,15 @@ impl Resolver {
     ///
     /// Panics if called outside a tokio runtime.
     #[must_use]
-    pub(crate) fn start(specs: Vec<SeedSpec>) -> Self {
+    pub(crate) fn start(specs: Vec<Seed>) -> Self {
         Self::with_interval(specs, RESOLVE_INTERVAL)
     }
 
-    fn with_interval(specs: Vec<SeedSpec>, interval: Duration) -> Self {
+    fn with_interval(specs: Vec<Seed>, interval: Duration) -> Self {
         let mut initial = Round::default();
         for spec in &specs {
-            if let SeedSpec::Addr(addr) = spec {
-                initial.addrs.insert(*addr);
+            if let SeedSpec::Addr(addr) = spec.spec {
+                initial.addrs.insert(spec.at(addr));
             } else {
                 initial.unresolved.insert(spec.to_string());
             }
@@ -216,7 +107,7 @@ impl Resolver {
             loop {
                 let start = Instant::now();
                 let specs = wanted.borrow_and_update().clone();
-                let is_dynamic = specs.iter().any(|spec| !matches!(spec, SeedSpec::Addr(_)));
+                let is_dynamic = specs.iter().any(|spec| !matches!(spec.spec, SeedSpec::Addr(_)));
                 let seeds = resolve_all(&mut state.last_good, &specs).await;
                 // An unresolved seed may lead to another part of the mesh.
                 retry = if seeds.unresolved.is_empty() {
@@ -241,11 +132,11 @@ impl Resolver {
     }
 
     /// Replaces the seeds, which are resolved as soon as the current round has ended.
-    pub(crate) fn set_specs(&self, specs: Vec<SeedSpec>) {
+    pub(crate) fn set_specs(&self, specs: Vec<Seed>) {
         self.specs.send_replace(specs);
     }
 
-    /// Sets whether the peer has no other live member, in which case it resolves every second.
+    /// Sets whether the peer is cut off from its seeds, in which case it resolves every second.
     pub(crate) fn set_alone(&self, is_alone: bool) {
         self.is_alone.send_if_modified(|was| std::mem::replace(was, is_alone) != is_alone);
     }
@@ -281,8 +172,8 @@ struct State {
 /// The last successful result for each name and file, used while newer attempts fail.
 #[derive(Default)]
 struct LastGood {
-    hosts: BTreeMap<(String, u16), Vec<SocketAddr>>,
-    files: BTreeMap<PathBuf, Vec<SeedSpec>>,
+    hosts: BTreeMap<Seed, Vec<SocketAddr>>,
+    files: BTreeMap<PathBuf, Vec<Seed>>,
 }
 
 impl State {
@@ -304,7 +195,8 @@ impl State {
 /// The results accumulated during one round.
 #[derive(Default)]
 struct Round {
-    addrs: BTreeSet<SocketAddr>,
+    addrs: BTreeSet<SeedAddr>,
+    has_names: bool,
     unresolved: BTreeSet<String>,
     warnings: Vec<String>,
 }
@@ -319,6 +211,7 @@ impl Round {
         }
         Seeds {
             addrs: self.addrs.into_iter().take(SEED_ADDRS_MAX).collect(),
+            has_names: self.has_names,
             unresolved: self.unresolved.into_iter().collect(),
             warnings: self.warnings,
         }
@@ -326,21 +219,18 @@ impl Round {
 }
 
 /// Reads all seed files and resolves all names once.
-async fn resolve_all(last_good: &mut LastGood, specs: &[SeedSpec]) -> Seeds {
+async fn resolve_all(last_good: &mut LastGood, specs: &[Seed]) -> Seeds {
     let mut round = Round::default();
     let mut hosts = BTreeSet::new();
     let mut from_files = Vec::new();
-    last_good.files.retain(|path, _| specs.contains(&SeedSpec::File(path.clone())));
-    for path in specs.iter().filter_map(|spec| match spec {
-        SeedSpec::File(path) => Some(path),
-        _ => None,
-    }) {
+    last_good.files.retain(|path, _| specs.iter().any(|it| it.file() == Some(path)));
+    for path in specs.iter().filter_map(Seed::file) {
         from_files.extend(read_seed_file(path, last_good, &mut round.warnings).await);
         if !last_good.files.contains_key(path) {
             round.unresolved.insert(format!("file:{}", path.display()));
         }
     }
-    let all = specs.iter().filter(|spec| !matches!(spec, SeedSpec::File(_))).chain(&from_files);
+    let all = specs.iter().filter(|spec| spec.file().is_none()).chain(&from_files);
     let count = all.clone().count();
     if count > SEED_SPECS_MAX {
         round
@@ -348,12 +238,13 @@ async fn resolve_all(last_good: &mut LastGood, specs: &[SeedSpec]) -> Seeds {
             .push(format!("there are {count} seeds; the first {SEED_SPECS_MAX} are used"));
     }
     for spec in all.take(SEED_SPECS_MAX) {
-        match spec {
+        match spec.spec {
             SeedSpec::Addr(addr) => {
-                round.addrs.insert(*addr);
+                round.addrs.insert(spec.at(addr));
             }
-            SeedSpec::Host { host, port } => {
-                hosts.insert((host.clone(), *port));
+            SeedSpec::Host { .. } => {
+                round.has_names |= !spec.is_loopback();
+                hosts.insert(spec.clone());
             }
             SeedSpec::File(_) => {} // Filtered out above, and a seed file cannot name another file.
         }
@@ -369,7 +260,7 @@ async fn read_seed_file(
     path: &Path,
     last_good: &mut LastGood,
     warnings: &mut Vec<String>,
-) -> Vec<SeedSpec> {
+) -> Vec<Seed> {
     let owned = path.to_owned();
     let read = tokio::task::spawn_blocking(move || read_text(&owned, FILE_BYTES_MAX)).await;
     match read.map_err(std::io::Error::other).and_then(|text| text) {
@@ -390,16 +281,20 @@ fn unreadable_warning(path: &Path, error: &std::io::Error) -> String {
 }
 
 /// Returns the valid seeds in a file. Only the first invalid one gets a warning of its own.
-fn parse_lines(path: &Path, text: &str, warnings: &mut Vec<String>) -> Vec<SeedSpec> {
+fn parse_lines(path: &Path, text: &str, warnings: &mut Vec<String>) -> Vec<Seed> {
     let mut specs = Vec::new();
     let mut invalid = 0;
     let seeds = text::entries(text)
         .flat_map(|(line, entry)| list::split(entry).into_iter().map(move |seed| (line, seed)));
     for (line, seed) in seeds {
-        let problem = match seed.parse::<SeedSpec>() {
-            Ok(SeedSpec::File(_)) => "a seed file cannot name another file".to_owned(),
+        let problem = match seed.parse() {
+            Ok(Seed { spec: SeedSpec::File(_), .. }) => {
+                "a seed file cannot name another file".to_owned()
+            }
             // The file may hold a password instead of seeds.
-            Ok(SeedSpec::Host { host, .. }) if host == seed && !host.contains('.') => {
+            Ok(Seed { spec: SeedSpec::Host { host, .. }, .. })
+                if host == seed && !host.contains('.') =>
+            {
                 InvalidSeed { value: host, problem: PORT_MISSING }.to_string()
             }
             Ok(spec) => {
@@ -426,11 +321,7 @@ fn parse_lines(path: &Path, text: &str, warnings: &mut Vec<String>) -> Vec<SeedS
     specs
 }
 
-async fn resolve_hosts(
-    hosts: BTreeSet<(String, u16)>,
-    last_good: &mut LastGood,
-    round: &mut Round,
-) {
+async fn resolve_hosts(hosts: BTreeSet<Seed>, last_good: &mut LastGood, round: &mut Round) {
     let mut waiting = hosts.into_iter();
     let mut running = JoinSet::new();
     loop {
@@ -450,21 +341,19 @@ async fn resolve_hosts(
                 last_good.hosts.insert(host.clone(), addrs);
             }
             Err(problem) => {
-                round.warnings.push(format!("seed {}:{} {problem}", host.0, host.1));
+                round.warnings.push(format!("seed {host} {problem}"));
             }
         }
         if let Some(addrs) = last_good.hosts.get(&host) {
-            round.addrs.extend(addrs);
+            round.addrs.extend(addrs.iter().map(|&addr| host.at(addr)));
         } else {
-            round.unresolved.insert(format!("{}:{}", host.0, host.1));
+            round.unresolved.insert(host.to_string());
         }
     }
 }
 
-type LookupResult = ((String, u16), Result<Vec<SocketAddr>, String>);
-
-async fn resolve_host(host: (String, u16)) -> LookupResult {
-    let lookup = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(host.clone())).await;
+async fn resolve_host(host: Seed) -> (Seed, Result<Vec<SocketAddr>, String>) {
+    let lookup = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(host.spec.to_string())).await;
     let result = match lookup {
         Ok(Ok(addrs)) => {
             let mut addrs: Vec<SocketAddr> = addrs.collect();
@@ -484,8 +373,12 @@ mod tests {
 
     use super::*;
 
-    fn spec(text: &str) -> SeedSpec {
+    fn spec(text: &str) -> Seed {
         text.parse().unwrap()
+    }
+
+    fn file(path: &Path) -> Seed {
+        spec(&format!("file:{}", path.display()))
     }
 
     async fn wait_for(
@@ -496,49 +389,19 @@ mod tests {
         result.expect("timed out waiting for the seeds").unwrap().clone()
     }
 
-    #[test]
-    fn seed_spec_round_trips_through_text() {
-        for text in ["10.0.0.1:7946", "[2001:db8::1]:7946", "seed.example.org:1", "file:/a/b c"] {
-            assert_eq!(spec(text).to_string(), text);
-        }
-        assert_eq!(spec("localhost:7946"), SeedSpec::Host { host: "localhost".into(), port: 7946 });
-    }
-
-    #[test]
-    fn invalid_seed_error_names_problem_and_valid_forms() {
-        for (text, problem) in [
-            ("", "the host is missing"),
-            ("file:", "the path is missing"),
-            ("10.0.0", "neither"),
-            ("0123456789abcdef0123456789abcdef", "the port is missing"),
-            ("2001:db8::1", "brackets"),
-            ("10.0.0.1:0", "port 0"),
-            ("0.0.0.0:7946", "unspecified"),
-            ("host:0", "port 0"),
-            ("host:65536", "not a number"),
-            ("host:port", "not a number"),
-            (":7946", "the host is missing"),
-            ("a b:7946", "commas"),
-            ("a!b:7946", "characters"),
-            ("http://host:7946", "remove the scheme"),
-            ("10.0.0.300:7946", "neither"),
-        ] {
-            let error = text.parse::<SeedSpec>().unwrap_err().to_string();
-            assert!(error.contains(problem), "{text:?}: {error}");
-            assert!(error.contains("\"file:PATH\""), "{error}");
-        }
-        let long = format!("{}:1", "x".repeat(10_000));
-        assert!(long.parse::<SeedSpec>().unwrap_err().to_string().len() < 400);
-    }
-
     #[tokio::test]
     async fn addresses_are_available_before_names_resolve() {
         let specs = vec![spec("127.0.0.9:1"), spec("127.0.0.9:1"), spec("localhost:7946")];
         let resolver = Resolver::start(specs);
         let mut seeds = resolver.watch();
-        assert_eq!(seeds.borrow().addrs, [SocketAddr::from(([127, 0, 0, 9], 1))]);
+        assert_eq!(seeds.borrow().addrs, [SeedAddr::exact(([127, 0, 0, 9], 1).into())]);
         let found = wait_for(&mut seeds, |seeds| seeds.addrs.len() > 1).await;
-        assert!(found.addrs.iter().any(|addr| addr.port() == 7946 && addr.ip().is_loopback()));
+        assert!(
+            found
+                .addrs
+                .iter()
+                .any(|addr| addr.first.port() == 7946 && addr.first.ip().is_loopback())
+        );
         assert!(found.warnings.is_empty(), "{found:?}");
         resolver.stop().await;
         assert!(seeds.changed().await.is_err(), "the task should have stopped");
@@ -564,8 +427,7 @@ mod tests {
     async fn seed_file_is_reread_and_last_content_survives_deletion() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("seeds");
-        let resolver =
-            Resolver::with_interval(vec![SeedSpec::File(path.clone())], Duration::from_millis(20));
+        let resolver = Resolver::with_interval(vec![file(&path)], Duration::from_millis(20));
         let mut seeds = resolver.watch();
         let found = wait_for(&mut seeds, |seeds| !seeds.warnings.is_empty()).await;
         assert!(found.warnings[0].contains("cannot be read"), "{found:?}");
@@ -576,7 +438,7 @@ mod tests {
 
         fs::write(&path, "10.0.0.2:7946\nnonsense\nfile:/other\n").unwrap();
         let found = wait_for(&mut seeds, |seeds| seeds.warnings.len() == 2).await;
-        assert_eq!(found.addrs, [SocketAddr::from(([10, 0, 0, 2], 7946))]);
+        assert_eq!(found.addrs, [SeedAddr::exact(([10, 0, 0, 2], 7946).into())]);
         assert!(found.warnings.iter().any(|w| w.contains(":2: seed \"nonsense\"")), "{found:?}");
 
         fs::remove_file(&path).unwrap();
@@ -590,7 +452,7 @@ mod tests {
     async fn seeds_are_resolved_often_while_alone_or_unresolved() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("seeds");
-        let resolver = Resolver::start(vec![SeedSpec::File(path.clone())]);
+        let resolver = Resolver::start(vec![file(&path)]);
         let mut seeds = resolver.watch();
         seeds.changed().await.unwrap();
         for (port, is_alone, seconds) in [(1, false, 1), (2, true, 1), (3, false, 30), (4, true, 1)]
@@ -627,7 +489,7 @@ mod tests {
         let path = dir.path().join("seeds");
         let lines: String = (0..300).map(|n| format!("10.0.{}.{}:1\n", n / 250, n % 250)).collect();
         fs::write(&path, lines).unwrap();
-        let resolver = Resolver::start(vec![SeedSpec::File(path)]);
+        let resolver = Resolver::start(vec![file(&path)]);
         let found = wait_for(&mut resolver.watch(), |seeds| !seeds.addrs.is_empty()).await;
         assert_eq!(found.addrs.len(), SEED_ADDRS_MAX);
         assert!(found.warnings[0].contains("300 seeds"), "{found:?}");
