@@ -16,7 +16,7 @@ source scripts/lib/steps.sh
 source scripts/lib/tests.sh
 
 # The latest comes first.
-readonly RELEASES=(03dc0ac fc357ba b31bfee)
+readonly RELEASES=(714bcfd 03dc0ac fc357ba b31bfee)
 programs=target/compat/tests
 
 only=

@@ -16,7 +16,7 @@ from public_api import breaking_changes, describe, item_of
 from support import ROOT, TIMEOUT_S
 from weft_mesh import _settings
 
-RELEASES = ["03dc0ac"]
+RELEASES = ["03dc0ac", "714bcfd"]
 KEY = "01" * 32
 
 
@@ -93,6 +93,19 @@ def test_released_variables_and_arguments_are_read(
             assert getattr(_settings.read({}), name) == value
 
 
+@pytest.mark.parametrize(("texts", "value"), [("on true yes 1", True), ("off false no 0", False)])
+def test_released_switch_is_read(monkeypatch: pytest.MonkeyPatch, texts: str, value: bool) -> None:
+    assert _settings.is_caching({"caching": value}) == value
+    for text in texts.split():
+        monkeypatch.setenv("WEFT_CACHING", text)
+        assert _settings.is_caching({}) == value
+
+
+def test_released_pytest_fixture_exists(request: pytest.FixtureRequest) -> None:
+    # Using the fixture would move all later tests of this process to its mesh.
+    assert hasattr(request.config.pluginmanager.get_plugin("weft_mesh"), "weft_clear")
+
+
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -100,6 +113,10 @@ def test_released_variables_and_arguments_are_read(
         (
             {"NAMESPACE": "released-options", "CAPACITY": 50, "TTL": 600, "MAX_STALENESS": 700},
             {"name": "released-options", "capacity": 50, "ttl": 600, "max_staleness": 700},
+        ),
+        (
+            {"NAMESPACE": "released-repeats", "REPEAT_AFTER": 60},
+            {"name": "released-repeats", "capacity": 10_000, "ttl": 60, "repeat_after": 60},
         ),
     ],
 )

@@ -1,7 +1,9 @@
-"""Workers share keys, a runtime directory and a Django store with those of release 03dc0ac."""
+"""Workers share keys, a runtime directory and a Django store with those of each release."""
 
 import datetime
+import enum
 import fcntl
+import functools
 import hashlib
 import json
 import os
@@ -9,7 +11,8 @@ import re
 import shutil
 import sys
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -25,8 +28,11 @@ from weft_mesh import _rendezvous, _settings
 
 FIXTURES = ROOT / "tests/compat/03dc0ac"
 KEY_TEXTS = json.loads((FIXTURES / "recorded.json").read_bytes())["python_keys"]
+FIXTURES_714BCFD = ROOT / "tests/compat/714bcfd"
+KEY_TEXTS_714BCFD = json.loads((FIXTURES_714BCFD / "recorded.json").read_bytes())["python_keys"]
 SLOT_BYTES = 64
 SLOT_LOCKS = 3
+REGISTER_SLOT_LOCKS = 2
 # The alias, key, version and value of each entry in near-cache.sqlite.
 ENTRIES = [
     ("default", "ann", 1, {"age": 36}),
@@ -45,6 +51,44 @@ def test_released_key_texts_are_unchanged(cache: weft.Cache, template: str) -> N
     texts = ["ann", "zoë", "a:b", "a\\b", "\\N"]
     values = [42, -1, *texts, None, True, False, uuid.UUID(int=0xABC), datetime.date(2024, 2, 9)]
     assert [function.key(a=value, b="x/y") for value in values] == KEY_TEXTS[template]
+
+
+@pytest.mark.parametrize("template", ["None", "{a}", "user:{a}/{b}"])
+def test_released_key_texts_of_further_types_are_unchanged(
+    cache: weft.Cache, template: str
+) -> None:
+    function = cache.cached(key=None if template == "None" else template)(lambda a, b: None)
+    noon = datetime.datetime.fromisoformat("2024-02-09T12:00:00")
+    values = [
+        *(1.5, -0.0, 1e100, Decimal("1.50"), Decimal(1000), b"\xff\0"),
+        *(enum.Enum("Size", "SMALL").SMALL, enum.Flag("Mode", "READ WRITE")(3)),
+        *(noon, datetime.datetime.fromisoformat("2024-02-09T13:00:00.000005+01:00")),
+        *((), (1, "a:)", None, True, (uuid.UUID(int=0xABC), noon.date()))),
+    ]
+    assert [function.key(a=value, b="x/y") for value in values] == KEY_TEXTS_714BCFD[template]
+
+
+def test_released_texts_of_a_key_function_are_unchanged(cache: weft.Cache) -> None:
+    function = cache.cached(key=lambda value: value)(lambda value: None)
+    values = ["names:1,2", 42, None, "\\N", (1, "a")]
+    assert list(map(function.key, values)) == KEY_TEXTS_714BCFD["a key function"]
+
+
+def test_released_key_texts_behind_a_wrapper_are_unchanged(
+    new_cache: Callable[[], weft.Cache],
+) -> None:
+    def key_of(function: Callable[..., None], template: str | None = None) -> str:
+        @functools.wraps(function)
+        def wrapper(*args: object, **kwargs: object) -> None:
+            return function("session", *args, **kwargs)
+
+        return new_cache().cached(key=template)(wrapper).key(42)
+
+    assert [
+        key_of(lambda session, pk=None: None),
+        key_of(lambda session, pk: None),
+        key_of(lambda session, pk=None: None, "{pk}"),
+    ] == KEY_TEXTS_714BCFD["a wrapper that inserts an argument"]
 
 
 def released_directory(base: str, *parts: str) -> Path:
@@ -68,6 +112,47 @@ def released_directory(base: str, *parts: str) -> Path:
 def test_released_directory_names_are_unchanged(settings: dict[str, Any], parts: list[str]) -> None:
     directory = _rendezvous.directory_of(_settings.Settings(**settings), Path("/srv/shop"))
     assert directory == released_directory("/dev/shm", *parts)
+
+
+def test_released_source_directory_names_are_unchanged(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    assert _rendezvous._LASTING_BASE.as_posix() == "/var/tmp"
+    monkeypatch.setattr(_rendezvous, "_LASTING_BASE", tmp_path)
+    digest = hashlib.sha256(b"cluster\0shop\0/dev/shm").hexdigest()[:16]
+    found, _ = _rendezvous.source_dirs(_settings.Settings(cluster="shop"), Path("/srv/shop"))
+    name = f"weft-{os.geteuid()}/sources/{digest}"
+    assert found == (f"/dev/shm/{name}", f"{tmp_path}/{name}")
+
+
+@pytest.mark.parametrize(
+    ("fixture", "name", "mesh"),
+    [
+        ("meshes-v1", f"weft-{os.geteuid()}/meshes-v1", "/srv/shop with WEFT_CLUSTER=shop, at "),
+        ("weft-0.meshes-v1", f"weft-{os.geteuid() + 1}.meshes-v1", "that of the user with ID "),
+    ],
+    ids=["own", "public"],
+)
+def test_released_register_reveals_a_split(
+    tmp_path: Path, fixture: str, name: str, mesh: str
+) -> None:
+    path = Path(os.environ["WEFT_RUNTIME_DIR"], name)
+    path.parent.mkdir(mode=0o700, exist_ok=True)
+    source = """
+        import os, pathlib
+        import weft_mesh as weft
+        weft._rendezvous.default_base = lambda: pathlib.Path(os.environ["WEFT_RUNTIME_DIR"])
+        __file__ = "/srv/shop/app.py"
+        users = weft.Cache("users")
+    """
+    # This process holds the locks of the released worker. The current one lacks its cluster name.
+    with path.open("wb", buffering=0) as register:
+        register.write((FIXTURES_714BCFD / "register" / fixture).read_bytes())
+        fcntl.lockf(register, fcntl.LOCK_EX, REGISTER_SLOT_LOCKS)
+        with worker(tmp_path, source, WEFT_CLUSTER="", PYTEST_CURRENT_TEST="") as current:
+            assert current(f"weft.ready({TIMEOUT_S})"), current.log()
+            warnings = str(current("weft.status().warnings"))
+    assert f"process {os.getpid()} of this application is in another mesh ({mesh}" in warnings
 
 
 def test_released_roster_and_key_lead_to_a_sibling(

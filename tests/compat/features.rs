@@ -6,7 +6,8 @@ use toml::{Table, Value};
 const RELEASED: &str = concat!(
     include_str!("b31bfee/features.txt"),
     include_str!("fc357ba/features.txt"),
-    include_str!("03dc0ac/features.txt")
+    include_str!("03dc0ac/features.txt"),
+    include_str!("714bcfd/features.txt")
 );
 
 fn enables(features: &Value, feature: &str, wanted: &str) -> bool {

@@ -37,7 +37,7 @@ FOREIGN_PATHS = {
     "tokio::sync::broadcast::Receiver": "tokio::sync::broadcast::Receiver",
 }
 # The foreign crates that Cargo.toml lists, with the internal crates that they re-export.
-FOREIGN_CRATES = {"axum", "redis", "serde", "sqlx", "tokio"}
+FOREIGN_CRATES = {"axum", "redis", "serde", "sqlx", "tokio", "uuid"}
 
 
 class UnnameableError(Exception):
@@ -320,6 +320,9 @@ def with_associated_types(trait: Json, members: list[Json]) -> Json:
 
 def require_traits(header: str, this: str, bounds: list[str]) -> str:
     bound = " + ".join(bounds)
+    if this == "str":
+        # An unsized value cannot be an argument.
+        return line("fn f(a: &str)", f"fn is(_: &(impl {bound} + ?Sized)) {{}} is(a);")
     if header.startswith("fn f<") and "<" in bound:
         # A nested function could not mention the outer one's parameters.
         return line(header.replace(f"(a: {this})", f"(a: {this}) -> impl {bound}"), "a")

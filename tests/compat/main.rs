@@ -12,6 +12,10 @@ mod api_fc357ba;
 #[rustfmt::skip]
 #[path = "03dc0ac/api/mod.rs"]
 mod api_03dc0ac;
+#[cfg(feature = "api")]
+#[rustfmt::skip]
+#[path = "714bcfd/api/mod.rs"]
+mod api_714bcfd;
 mod deprecated;
 mod features;
 mod files;

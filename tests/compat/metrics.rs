@@ -5,7 +5,8 @@
 const RELEASED: &str = concat!(
     include_str!("b31bfee/metrics.txt"),
     include_str!("fc357ba/metrics.txt"),
-    include_str!("03dc0ac/metrics.txt")
+    include_str!("03dc0ac/metrics.txt"),
+    include_str!("714bcfd/metrics.txt")
 );
 const PAGES: [&str; 2] =
     [include_str!("../../docs/reference/metrics.md"), include_str!("../../docs/guide/stores.md")];
@@ -14,5 +15,5 @@ const PAGES: [&str; 2] =
 fn released_metrics_are_still_exported() {
     let is_gone = |metric: &&str| !PAGES.iter().any(|page| page.contains(metric));
     assert_eq!(RELEASED.lines().filter(is_gone).collect::<Vec<_>>(), [""; 0]);
-    assert_eq!(RELEASED.lines().count(), 100 + 181 + 5);
+    assert_eq!(RELEASED.lines().count(), 100 + 181 + 5 + 2);
 }

@@ -22,6 +22,7 @@ mod followers;
 mod migrations;
 mod passwords;
 mod queue;
+mod released;
 mod rows;
 mod script;
 mod tls;

@@ -10,7 +10,8 @@ use crate::http::types::*;
 const DOCUMENTS: &str = concat!(
     include_str!("../../../../tests/compat/b31bfee/documents.jsonl"),
     include_str!("../../../../tests/compat/fc357ba/documents.jsonl"),
-    include_str!("../../../../tests/compat/03dc0ac/documents.jsonl")
+    include_str!("../../../../tests/compat/03dc0ac/documents.jsonl"),
+    include_str!("../../../../tests/compat/714bcfd/documents.jsonl")
 );
 
 fn round_trip<T: Serialize + DeserializeOwned>(sample: &Value) -> Value {
@@ -58,6 +59,7 @@ fn released_json_fields_survive_a_round_trip() {
             "audit" => round_trip::<AuditDocument>,
             "audit-request" => round_trip::<AuditRequest>,
             "canary" => round_trip::<CanaryDocument>,
+            "consumers" => round_trip::<ConsumersResponse>,
             "delete" => round_trip::<DeleteRequest>,
             "doctor" => round_trip::<DoctorDocument>,
             "dump" => round_trip::<ValueLine>,

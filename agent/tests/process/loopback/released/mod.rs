@@ -33,9 +33,9 @@ const RELEASES: &[&str] = &[
     "fc357ba",
     #[cfg(all(feature = "brokers", feature = "strong"))]
     "03dc0ac",
+    #[cfg(all(feature = "brokers", feature = "strong"))]
+    "714bcfd",
 ];
-/// The releases with a Redis server and strong mode.
-const SINCE_FC357BA: &[&str] = &["fc357ba", "03dc0ac"];
 
 fn fixture(release: &str, name: &str) -> String {
     fs::read_to_string(Path::new(FIXTURES).join(release).join(name)).expect("the fixture exists")
@@ -143,6 +143,11 @@ fn released_settings_of_fc357ba_work() {
     for line in ["resp-strong-databases = [\"1\"]", "gateway-broker = \"nats://127.0.0.1:24515\""] {
         assert!(printed.contains(line), "{printed}");
     }
+}
+
+#[test]
+fn released_settings_of_714bcfd_work() {
+    assert_settings_work_in_every_source("714bcfd", "config-print.toml", 2);
 }
 
 /// Gives the `count` settings of a release's `weft.toml` as a file, as variables and as flags, and

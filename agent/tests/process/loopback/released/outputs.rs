@@ -6,7 +6,7 @@ use std::process::Stdio;
 use serde_json::{Deserializer, Value};
 use weft_test_support::ports;
 
-use super::{SINCE_FC357BA, released_lines};
+use super::released_lines;
 use crate::agents::{Agent, signal};
 use crate::loopback::resp::wait_for_leader;
 use crate::loopback::strong::{voter, wait_until_healthy};
@@ -23,7 +23,7 @@ fn released_output_fields_are_printed() {
     for agent in [&agent, &other] {
         wait_for_leader(std::slice::from_ref(agent));
     }
-    for line in released_lines(SINCE_FC357BA, "outputs.txt") {
+    for line in released_lines(&["fc357ba", "03dc0ac"], "outputs.txt") {
         let line = line.replace("RESP", &resp.to_string()).replace("SERVER", &server.to_string());
         let (args, pointers) = line.split_once(": ").unwrap();
         let mut command = agent.client();

@@ -1,4 +1,4 @@
-//! Reads a Redis database into the form that `03dc0ac/recorded.json` has.
+//! Reads a Redis database into the form that a release's `recorded.json` has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -66,12 +66,12 @@ fn describe_stream(redis: &mut Connection, key: &str) -> Value {
 }
 
 /// Looks up `names` in a list of alternating names and values.
-fn fields<'a, const N: usize>(reply: &'a Value, names: [&str; N]) -> [&'a Value; N] {
+pub(super) fn fields<'a, const N: usize>(reply: &'a Value, names: [&str; N]) -> [&'a Value; N] {
     let items = reply.as_array().expect("a list");
     names.map(|name| &items.chunks(2).find(|pair| pair[0] == name).expect(name)[1])
 }
 
-fn list(redis: &mut Connection, command: &str) -> Vec<Value> {
+pub(super) fn list(redis: &mut Connection, command: &str) -> Vec<Value> {
     run::<Vec<redis::Value>>(redis, command).into_iter().map(to_json).collect()
 }
 

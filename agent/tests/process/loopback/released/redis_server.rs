@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use redis::{Commands as _, Connection};
+use serde_json::json;
+use weft_test_support::wait_until;
 
-use super::redis_contents::{assert_contents, describe};
-use super::{SINCE_FC357BA, copy_of, recorded, released_lines, restore, unpack};
+use super::redis_contents::{assert_contents, describe, fields, list};
+use super::replicas::dump;
+use super::{copy_of, recorded, released_lines, restore, unpack};
 use crate::agents::Agent;
 use crate::loopback::resp::{connect, query, run, wait_for_leader};
-use crate::support::loopback_agent;
+use crate::support::{TIMEOUT, loopback_agent};
 
 /// Asserts that the selected database has the keys that the README of `fc357ba` lists.
 pub(super) fn assert_keys_of_fc357ba(redis: &mut Connection) {
@@ -84,7 +87,7 @@ fn released_redis_commands_parameters_and_info_fields_exist() {
     let mut current = BTreeSet::from_iter(commands.iter().map(|name| format!("command {name}")));
     current.extend(parameters.keys().map(|name| format!("config {name}")));
     current.extend(fields.map(|(name, _)| format!("info {name}")));
-    let mut missing = released_lines(SINCE_FC357BA, "redis-names.txt");
+    let mut missing = released_lines(&["fc357ba", "03dc0ac", "714bcfd"], "redis-names.txt");
     missing.retain(|name| !current.contains(name));
     assert!(missing.is_empty(), "{missing:?}");
 }
@@ -113,5 +116,43 @@ fn released_dump_payloads_are_restored() {
         let payload = hex::decode(payload.as_str().unwrap()).unwrap();
         redis::cmd("RESTORE").arg(key).arg(0).arg(payload).exec(redis).unwrap();
         assert_eq!(describe(redis, key), recorded["stopped"][key], "{key}");
+    }
+}
+
+#[test]
+fn released_checkpoint_keeps_its_keys_and_counts() {
+    let (copy, recorded) = (copy_of("714bcfd"), recorded("714bcfd"));
+    let spec = loopback_agent("a").with("--resp", "127.0.0.1:0").with("--replicated", "carts");
+    let agent = restore("714bcfd", spec, &unpack(&copy, "checkpoint"));
+    assert_eq!(dump(&agent, "carts"), json!({"ann": "3 apples", "bob": "1 pear"}));
+    let redis = &mut connect(&agent);
+    assert_contents(redis, &recorded["checkpoint"]);
+
+    let [sparse, dense, bits] =
+        ["PFCOUNT sparse", "PFCOUNT dense", "BITCOUNT bitmap"].map(|it| run::<u32>(redis, it));
+    let groups = list(redis, "XINFO GROUPS stream");
+    let lags = Vec::from_iter(groups.iter().map(|it| fields(it, ["name", "entries-read", "lag"])));
+    assert_eq!(json!([sparse, dense, bits, lags]), recorded["checkpoint_counts"]);
+}
+
+#[test]
+fn released_witness_tags_keep_a_lone_start_from_hiding_packed_fields() {
+    let copy = copy_of("714bcfd");
+    let spec = |name| loopback_agent(name).with("--resp", "127.0.0.1:0");
+    let directory = |name| copy.path().join("witness").join(name);
+    let hash =
+        |agent: &Agent| json!(run::<BTreeMap<String, String>>(&mut connect(agent), "HGETALL hash"));
+    let lone = restore("714bcfd", spec("lone"), &directory("lone"));
+    let edited = json!({"added": "lone", "both": "lone", "lone": "lone", "others": "old"});
+    assert_eq!(hash(&lone), edited);
+
+    let others = spec("others").with("--seed", lone.mesh());
+    let agents = [lone, restore("714bcfd", others, &directory("others"))];
+    wait_for_leader(&agents);
+    let merged = json!({
+        "added": "lone", "both": "others", "lone": "lone", "others": "others", "removed": "others",
+    });
+    for agent in &agents {
+        wait_until("the packed fields prevail", TIMEOUT, || hash(agent) == merged);
     }
 }

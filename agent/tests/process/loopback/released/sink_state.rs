@@ -1,4 +1,4 @@
-//! Sinks continue from the backlogs and the shared state of `03dc0ac`.
+//! Sinks continue from the backlogs, the shared state and the roster of each release.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -109,4 +109,53 @@ fn released_shared_state_is_read_by_a_candidate() {
         wait_until(cause, TIMEOUT, || json!(events(feed)).to_string().contains(cause));
     }
     assert_eq!(agent.status().unwrap()["sinks"][1]["gaps"], causes.len());
+}
+
+fn restore_shared_state_of_714bcfd(copy: &TempDir) -> Agent {
+    let spec = loopback_agent("b").with("--replicated", "weft.sinks");
+    restore("714bcfd", spec, &copy.path().join("sinks/state"))
+}
+
+#[test]
+fn released_shared_state_keeps_its_route() {
+    let copy = copy_of("714bcfd");
+    let current = dump(&restore_shared_state_of_714bcfd(&copy), "weft.sinks");
+    let [current, released] =
+        [current, recorded("714bcfd")["sink_state"].take()].map(|mut state| {
+            // The marks of a skipped key and of a retired sink had a week to live.
+            state.as_object_mut().unwrap().retain(|_, value| value != "1 null");
+            state
+        });
+    assert_eq!(current, released);
+}
+
+#[test]
+fn released_backlog_with_ids_is_delivered() {
+    let (copy, (target, paths)) = (copy_of("714bcfd"), http_target());
+    let config = copy.path().join("sinks/sinks.toml");
+    let text = fixture("714bcfd", "sinks/sinks.toml");
+    fs::write(&config, text.replace("127.0.0.1:17098", &target.to_string())).unwrap();
+    let spec = loopback_agent("a").with("--config", config.display());
+    let _agent = restore("714bcfd", spec, &copy.path().join("sinks/candidate"));
+    assert_eq!(paths.recv_timeout(TIMEOUT).unwrap(), "/purge/forbidden");
+}
+
+#[test]
+fn released_roster_reports_its_sink() {
+    let copy = copy_of("714bcfd");
+    let spec = loopback_agent("b").with("--replicated", "weft.sinks");
+    let replica = restore("714bcfd", spec, &copy.path().join("empty"));
+    let spec = loopback_agent("a").with("--seed", replica.mesh());
+    let agent = restore("714bcfd", spec, &copy.path().join("sinks/roster"));
+    wait_until("the sink is missed", TIMEOUT, || {
+        let health = agent.health();
+        health["findings"].as_array().unwrap().iter().any(|finding| {
+            finding["code"] == "sink_no_candidate"
+                && finding["message"].as_str().unwrap().starts_with("sink cdn:")
+        })
+    });
+    let earlier = &recorded("714bcfd")["sink_state"]["history cdn pages"];
+    wait_until("the agent shares the sink's history", TIMEOUT, || {
+        dump(&replica, "weft.sinks")["earlier cdn pages"] == *earlier
+    });
 }
