@@ -27,7 +27,7 @@ pub(crate) enum Bug {
     SkipsOrdering,
     /// A peer that has met no other keeps its cached values.
     CachesUnjoined,
-    /// A new peer keeps its cached values although every seed that its name lists has left.
+    /// A new peer keeps its cached values although every seed that its name lists is gone.
     TrustsOldNames,
     /// A peer looks for others only on the ports that the node retries.
     SkipsSweep,

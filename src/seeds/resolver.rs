@@ -60,8 +60,8 @@ impl SeedSpec {
 pub(crate) struct Seeds {
     /// Up to [`SEED_ADDRS_MAX`] addresses, sorted and without duplicates.
     pub(crate) addrs: Vec<SeedAddr>,
-    /// Whether any come from a name server, whose answers can be out of date.
-    pub(crate) has_names: bool,
+    /// Whether a name lists several hosts. Such a list changes with the fleet, and can lag behind it.
+    pub(crate) has_fleet_name: bool,
     /// Host names that have never resolved, and files that have never been read.
     pub(crate) unresolved: Vec<String>,
     /// The current problems. Each is also logged once when it first appears.
@@ -196,7 +196,7 @@ impl State {
 #[derive(Default)]
 struct Round {
     addrs: BTreeSet<SeedAddr>,
-    has_names: bool,
+    has_fleet_name: bool,
     unresolved: BTreeSet<String>,
     warnings: Vec<String>,
 }
@@ -211,7 +211,7 @@ impl Round {
         }
         Seeds {
             addrs: self.addrs.into_iter().take(SEED_ADDRS_MAX).collect(),
-            has_names: self.has_names,
+            has_fleet_name: self.has_fleet_name,
             unresolved: self.unresolved.into_iter().collect(),
             warnings: self.warnings,
         }
@@ -243,7 +243,6 @@ async fn resolve_all(last_good: &mut LastGood, specs: &[Seed]) -> Seeds {
                 round.addrs.insert(spec.at(addr));
             }
             SeedSpec::Host { .. } => {
-                round.has_names |= !spec.is_loopback();
                 hosts.insert(spec.clone());
             }
             SeedSpec::File(_) => {} // Filtered out above, and a seed file cannot name another file.
@@ -345,6 +344,8 @@ async fn resolve_hosts(hosts: BTreeSet<Seed>, last_good: &mut LastGood, round: &
             }
         }
         if let Some(addrs) = last_good.hosts.get(&host) {
+            let ipv4 = addrs.iter().filter(|addr| addr.is_ipv4()).count();
+            round.has_fleet_name |= ipv4.max(addrs.len() - ipv4) > 1;
             round.addrs.extend(addrs.iter().map(|&addr| host.at(addr)));
         } else {
             round.unresolved.insert(host.to_string());

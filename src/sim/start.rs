@@ -250,7 +250,6 @@ impl Sim {
                 SeedSpec::Addr(addr) => seeds.addrs.push(seed.at(*addr)),
                 SeedSpec::Host { host, .. } if self.names.contains_key(host) => {
                     seeds.addrs.push(seed.at((transport.addr(self.names[host]).ip(), PORT).into()));
-                    seeds.has_names = true;
                 }
                 _ => seeds.unresolved.push(seed.to_string()),
             }

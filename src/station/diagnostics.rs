@@ -144,7 +144,7 @@ impl Diagnostics {
         let is_last_seed = || {
             let mut others = node.members().filter(|(it, _)| it.name != node.config().name);
             node.joined()
-                && search.resolved.has_names
+                && search.resolved.has_fleet_name
                 && search.is_seed(node, now)
                 && others.all(|(_, state)| state == MemberState::Left)
         };

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use weft_proto::id::PeerId;
-use weft_proto::member::MemberState;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
@@ -80,17 +79,14 @@ impl Probation {
 
     /// Returns whether newer peers may still be given only the addresses of this one's predecessors.
     fn may_be_unlisted(&self, search: &Search, node: &Node, now: Now) -> bool {
-        search.resolved.has_names && !node.config().multicast && now.at < self.started_at + NAME_LAG
+        search.resolved.has_fleet_name
+            && !node.config().multicast
+            && now.at < self.started_at + NAME_LAG
     }
 
-    /// Returns whether a new peer would reach this one through a seed. If seeds are down and none
-    /// has left, this is taken for a partition, during which caches keep serving.
+    /// Returns whether a new peer would reach this one through a seed.
     fn is_findable(&self, search: &Search, node: &Node) -> bool {
-        let seeds = node
-            .members()
-            .filter(|(it, _)| search.covers(it.addr) || Some(it.peer()) == self.responder);
-        let states: Vec<MemberState> = seeds.map(|(_, state)| state).collect();
-        states.iter().any(|state| state.is_live())
-            || !(states.is_empty() || states.contains(&MemberState::Left))
+        let mut live = node.members().filter(|(_, state)| state.is_live());
+        live.any(|(it, _)| search.covers(it.addr) || Some(it.peer()) == self.responder)
     }
 }

@@ -66,7 +66,8 @@ impl Deployment {
         }
         let (own, addrs) = (address(&pod), self.answer.0.clone());
         let unresolved = Vec::from_iter(addrs.is_empty().then(|| "peers".to_owned()));
-        let seeds = Seeds { addrs, unresolved, has_names: true, ..Seeds::default() };
+        let seeds =
+            Seeds { has_fleet_name: addrs.len() > 1, addrs, unresolved, ..Seeds::default() };
         let now = self.sim.time_at(pod);
         self.sim.processes[pod.0].station.set_seeds(now, seeds, |seed| seed.contains(own));
         self.pods.get_mut(&pod).unwrap().1 = self.sim.now();
@@ -122,9 +123,8 @@ fn cold_start(seed: u64, bug: Option<Bug>) -> Duration {
 /// Returns the stalest read if pods are added while the name lists only replaced ones.
 fn rollout(seed: u64, bug: Option<Bug>) -> Duration {
     let mut deployment = Deployment::new(seed, bug);
-    deployment.sim.run_for(DNS_CACHE);
     (0..2).for_each(|_| deployment.add());
-    deployment.run_for(2 * DNS_CACHE);
+    deployment.run_for(2 * DNS_CACHE + 2 * SECOND);
     for _ in 0..2 {
         deployment.add();
         deployment.remove_oldest();
@@ -143,6 +143,21 @@ fn reads_are_under_a_second_stale_while_dns_is_out_of_date() {
             assert!(stalest < SECOND, "seed {seed}: {stalest:?}");
         }
     }
+}
+
+#[test]
+fn peer_keeps_its_values_after_a_minute_even_if_no_name_lists_it() {
+    let mut deployment = Deployment::new(1, None);
+    (0..2).for_each(|_| deployment.add());
+    deployment.run_for(DNS_CACHE + 2 * SECOND);
+    deployment.add();
+    (0..2).for_each(|_| deployment.remove_oldest());
+    // The pod never resolves the name again.
+    let Deployment { mut sim, pods, .. } = deployment;
+    let pod = *pods.keys().next().unwrap();
+    assert!(!keeps_values(&mut sim, pod, 60 * SECOND));
+    sim.run_for(SECOND);
+    assert!(keeps_values(&mut sim, pod, 60 * SECOND));
 }
 
 #[cfg(feature = "planted")]
@@ -186,12 +201,12 @@ fn only_a_peer_that_others_may_have_missed_loses_values() {
         assert_eq!(keeps_values(&mut sim, peer, SECOND), keeps, "{}", sim.mesh(peer).name());
     }
     sim.crash(peers[2].0);
-    assert!(keeps_values(&mut sim, peers[3].0, 60 * SECOND), "this could be a partition");
+    assert!(keeps_values(&mut sim, peers[3].0, 60 * SECOND), "it has joined");
 
-    let old = sim.start_mesh(peer("old", &["replica"]));
-    sim.run_for(61 * SECOND);
+    let second = sim.start_mesh(peer("second", &["replica"]));
+    sim.run_for(SECOND);
     sim.leave(peers[1].0);
-    assert!(keeps_values(&mut sim, old, 10 * SECOND), "any name would list it by now");
+    assert!(keeps_values(&mut sim, second, 10 * SECOND), "its seed may only be restarting");
 }
 
 #[test]
