@@ -69,12 +69,17 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
 
     /// Removes the entries with these hashes, but lets loads of uncached keys through.
     pub(super) fn remove_unfenced(&self, hashes: &[u64]) {
+        let mut cached = self.cached_hashes();
+        cached.retain(|hash| hashes.contains(hash));
+        self.store.apply(&cached);
+    }
+
+    pub(super) fn cached_hashes(&self) -> Vec<u64> {
         let (mut cached, mut cursor) = (Vec::new(), Some(0));
         while let Some(from) = cursor {
             cursor = self.store.scan(from, |entry| cached.push(self.hash(entry.key()).0));
         }
-        cached.retain(|hash| hashes.contains(hash));
-        self.store.apply(&cached);
+        cached
     }
 }
 

@@ -496,6 +496,10 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
         }
     }
 
+    fn remove_each(&self) {
+        self.store.apply(&self.cached_hashes());
+    }
+
     fn note_cascade(&self) {
         self.store.note_usage(Usage::Invalidated);
     }

@@ -26,6 +26,8 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
     fn soften(&self, invalidation: Invalidation<'_>);
     /// Applies an invalidation without queueing a repeat of it.
     fn repeat(&self, soft: bool, invalidation: Invalidation<'_>);
+    /// Removes the current entries one by one, so that other keys can still be restored.
+    fn remove_each(&self);
     /// Records that the application, on any peer, invalidates this cache through dependencies.
     fn note_cascade(&self);
     /// Returns the pending repeats, if the cache has `repeat_after`.

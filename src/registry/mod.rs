@@ -406,9 +406,14 @@ impl Registry {
 
     /// Empties the shared caches of a peer that may be missing invalidations. Unlike a
     /// [flush](Self::flush), this stands for no known record, so it keeps leases and is not repeated.
-    pub(crate) fn clear_shared(&self) {
+    ///
+    /// With `awaits_restore`, it also spares the snapshots that a warm restart has yet to read.
+    pub(crate) fn clear_shared(&self, awaits_restore: bool) {
         let caches = self.caches();
         let shared = caches.iter().map(|(_, cache)| &**cache).filter(|cache| !cache.is_local());
+        if awaits_restore {
+            return shared.for_each(AnyCache::remove_each);
+        }
         together(shared.clone(), || shared.for_each(|it| it.repeat(false, Invalidation::ALL)));
     }
 

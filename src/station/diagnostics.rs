@@ -153,7 +153,7 @@ impl Diagnostics {
             let severity = if self.is_first { Severity::Warning } else { Severity::Critical };
             let mut finding = explain_isolation(node, search, now, attachment, refusal);
             if self.is_clearing {
-                finding.message += ", so cached values last under a second";
+                finding.message += ", so any cached values last under a second";
             }
             findings.push(Finding { severity, ..finding });
         }

@@ -326,8 +326,10 @@ impl Station {
     }
 
     /// Returns whether the seeds should be resolved often, because they may lead to missing peers.
-    pub(crate) const fn is_searching(&self) -> bool {
-        self.search.is_apart || self.probation.is_clearing
+    pub(crate) fn is_searching(&self) -> bool {
+        self.peer.node.live_members() == 0
+            || self.search.is_apart && self.has_other_seeds()
+            || self.probation.is_clearing
     }
 
     fn has_other_seeds(&self) -> bool {
@@ -358,9 +360,8 @@ impl Station {
             }
         }
         let was_clearing = self.probation.is_clearing;
-        if self.probation.poll(&self.search, &self.peer.node, time, self.peer.bugs) {
-            self.shared.registry.clear_shared();
-        }
+        let Peer { node, bugs, .. } = &self.peer;
+        self.probation.poll(&self.search, node, &self.shared.registry, time, *bugs);
         if was_clearing != self.probation.is_clearing {
             self.expedite_view();
         }

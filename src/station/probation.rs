@@ -11,6 +11,7 @@ use weft_proto::time::{Instant, Now};
 
 use super::search::Search;
 use crate::bugs::{Bug, Bugs};
+use crate::registry::Registry;
 
 /// Half of the promised second, which leaves the rest for a late event loop.
 const CLEAR_INTERVAL: Duration = Duration::from_millis(500);
@@ -19,6 +20,8 @@ const CLEAR_INTERVAL: Duration = Duration::from_millis(500);
 const NAME_LAG: Duration = Duration::from_secs(60);
 /// How long joining may take once a seed is found. It includes a second among joining peers.
 const JOIN_TIME: Duration = Duration::from_secs(3);
+/// By when a warm restart has given up: it may begin after 5 s, and waits 60 s for a peer.
+const RESTORE_TIME: Duration = Duration::from_secs(65);
 
 #[derive(Debug)]
 pub(super) struct Probation {
@@ -53,15 +56,22 @@ impl Probation {
             .then(|| self.check_at.unwrap_or(now.at + CLEAR_INTERVAL));
     }
 
-    /// Returns whether the caches must be emptied now. Call it in every iteration.
-    pub(super) fn poll(&mut self, search: &Search, node: &Node, now: Now, bugs: Bugs) -> bool {
-        let Some(check_at) = self.check_at else { return false };
+    /// Empties the caches if that is due. Call it in every iteration.
+    pub(super) fn poll(
+        &mut self,
+        search: &Search,
+        node: &Node,
+        registry: &Registry,
+        now: Now,
+        bugs: Bugs,
+    ) {
+        let Some(check_at) = self.check_at else { return };
         if self.responder.is_none() || check_at <= now.at {
             let reply = node.answered(now).filter(|reply| search.covers(reply.from));
             self.responder = reply.map(|reply| reply.by.peer()).or(self.responder);
         }
         if now.at < check_at {
-            return false;
+            return;
         }
         (self.check_at, self.is_clearing) = (None, false);
         self.update(search, node, now);
@@ -70,11 +80,16 @@ impl Probation {
         if is_cut_off {
             self.cut_off_at = Some(now.at);
         }
-        let is_joining =
-            !node.is_introduced() && self.cut_off_at.is_some_and(|at| now.at < at + JOIN_TIME);
+        let resumption = registry.resumption();
+        let has_joined =
+            node.is_introduced() || resumption.is_enabled() && !resumption.is_pending();
+        let is_joining = !has_joined && self.cut_off_at.is_some_and(|at| now.at < at + JOIN_TIME);
         self.is_clearing = is_cut_off || is_joining;
         self.update(search, node, now);
-        self.is_clearing && !Bug::CachesUnjoined.is(bugs)
+        if self.is_clearing && !Bug::CachesUnjoined.is(bugs) {
+            registry
+                .clear_shared(resumption.is_pending() && now.at < self.started_at + RESTORE_TIME);
+        }
     }
 
     /// Returns whether newer peers may still be given only the addresses of this one's predecessors.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use weft_proto::event::NodeConfig;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
@@ -57,6 +58,8 @@ struct Sought {
     is_own: bool,
     /// The first address of the range at which a member was found.
     met: Option<SocketAddr>,
+    /// Whether the range has no live member, and peers there may not find this one.
+    is_vacant: bool,
     is_first_live: bool,
     retry_first_until: Instant,
 }
@@ -71,8 +74,14 @@ impl Search {
                 self.sweep_at = Some(now.at + PASS_INTERVAL);
                 self.cursors = [0, now.wall.as_micros() as usize];
             }
-            let (met, is_first_live, retry_first_until) = (None, false, Instant::ZERO);
-            let new = Sought { seed, is_own: false, met, is_first_live, retry_first_until };
+            let new = Sought {
+                seed,
+                is_own: false,
+                met: None,
+                is_vacant: true,
+                is_first_live: false,
+                retry_first_until: Instant::ZERO,
+            };
             self.sought.push(Sought { is_own: is_own(seed), ..found.unwrap_or(new) });
         }
         self.resolved = seeds;
@@ -105,6 +114,7 @@ impl Search {
                 sought.retry_first_until = now.at + RESTART_WAIT;
             }
             let is_vacant = member.is_none() && (!sought.is_own || self.is_apart);
+            sought.is_vacant = is_vacant;
             if is_vacant || !seed.is_range || now.at < sought.retry_first_until {
                 contacts.push(seed.first);
             }
@@ -130,29 +140,36 @@ impl Search {
 
     /// Returns the next addresses to greet. Call it at the [deadline](Self::deadline).
     pub(super) fn sweep(&mut self, node: &Node, now: Now) -> Vec<SocketAddr> {
-        let reach = node.config().reach;
-        let ranges = self.sought.iter().filter(|it| it.seed.is_range);
-        let has_other_hosts = ranges.clone().any(|it| !it.is_own);
-        let ranges: Vec<SeedAddr> = ranges.map(|it| it.seed).collect();
+        let NodeConfig { reach, addr: own, .. } = *node.config();
+        let mut ranges = Vec::from_iter(self.sought.iter().filter(|it| it.seed.is_range));
         self.steps += 1;
         let is_first_pass = self.cursors[0] < ranges.len() * usize::from(HOST_PORTS);
+        let has_ranges = !ranges.is_empty();
         let (hellos, interval) = if self.is_apart && is_first_pass {
             ([PASS_HELLOS, 0], PASS_INTERVAL)
-        } else if self.is_apart && has_other_hosts {
+        } else if self.is_apart && ranges.iter().any(|it| !it.is_own) {
             ([APART_HELLOS, 1], APART_INTERVAL)
         } else {
+            // Peers with the same seeds find a mesh that has a first port. Its hosts' other ports
+            // can belong to other applications, which would report the hellos.
+            let is_first = |it: &&Sought| it.is_own && it.seed.first.port() == own.port();
+            if ranges.iter().any(|it| it.is_first_live || is_first(it)) {
+                ranges.retain(|it| it.is_vacant && !it.is_own);
+            }
             let members = u32::try_from(node.live_members()).unwrap_or(u32::MAX);
             let hellos = if self.steps.is_multiple_of(4) { [1, 0] } else { [0, 1] };
             (hellos, JOINED_INTERVAL.max(JOINED_INTERVAL_PER_MEMBER.saturating_mul(members)))
         };
-        self.sweep_at = (!ranges.is_empty()).then_some(now.at + interval);
+        self.sweep_at = has_ranges.then_some(now.at + interval);
         let mut chosen = Vec::new();
         for (index, ports) in [HOST_PORTS, LIKELY_PORTS].into_iter().enumerate() {
             let (cursor, length) = (&mut self.cursors[index], ranges.len() * usize::from(ports));
             // Each port is tried on every host before the next one.
             let addrs = (0..length).filter_map(|_| {
                 let position = std::mem::replace(cursor, cursor.wrapping_add(1)) % length;
-                ranges[position % ranges.len()].nth(u16::try_from(position / ranges.len()).ok()?)
+                ranges[position % ranges.len()]
+                    .seed
+                    .nth(u16::try_from(position / ranges.len()).ok()?)
             });
             let unknown = addrs.filter(|addr| reach.includes(*addr) && !self.known.contains(addr));
             chosen.extend(unknown.take(hellos[index]));

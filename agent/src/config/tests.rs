@@ -452,10 +452,7 @@ fn forms_of_other_servers_are_accepted_or_explained() {
         ("bind = 7000\nadvertise = '192.0.2.1'", r#"advertise = "192.0.2.1:7000""#),
         ("advertise = 7000", "as in IP:7000"),
         ("bind = '::1:7946'", "[::1]:7946"),
-        (
-            "seed = 'a,192.0.2.1,[::1],7947'",
-            r#"["a:7946", "192.0.2.1:7946", "[::1]:7946", "127.0.0.1:7947"]"#,
-        ),
+        ("seed = 'a,192.0.2.1,[::1],7947'", r#"["a", "192.0.2.1", "[::1]", "127.0.0.1:7947"]"#),
         ("replicated = 'a;b'", "write a,b"),
         (r#"replicated = '["a","b"]'"#, "write a,b"),
         ("maxmemory = '1gb'", r#"did you mean "resp-maxmemory""#),

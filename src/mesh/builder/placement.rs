@@ -80,6 +80,10 @@ impl MeshBuilder {
                 self.check_reach()?;
                 return self.start_as_set().await;
             }
+            // An advertised port is forwarded to the default one.
+            _ if self.advertise.is_some_and(|addr| addr.port() != 0) => {
+                return self.start_as_set().await;
+            }
             _ if self.bind.ip().is_loopback() => LOCAL_PORTS.collect(),
             _ => (DEFAULT_PORT..DEFAULT_PORT + HOST_PORTS).collect(),
         };

@@ -257,6 +257,19 @@ fn seed_without_a_port_finds_a_peer_on_any_port_of_the_range() {
     assert!(cfg!(not(feature = "planted")) || !finds("web", 8010, SECOND, Some(Bug::SkipsSweep)));
 }
 
+#[test]
+fn joined_mesh_finds_a_peer_that_starts_on_a_further_port_of_a_seed() {
+    let mut sim = Sim::new(1);
+    let earlier = start_on_port(&mut sim, PORT + 1, peer("web", &[]));
+    sim.crash(earlier);
+    let member = sim.start_mesh(peer("a", &["a", "web"]));
+    sim.start_mesh(peer("b", &["a", "web"]));
+    sim.run_for(100 * SECOND);
+    sim.start_mesh(peer("web", &[]));
+    sim.run_for(11 * SECOND);
+    assert_eq!(sim.node(member).live_members(), 2);
+}
+
 /// Returns the packets and bytes of an idle mesh in five minutes.
 fn idle_traffic(size: usize, port: u16, suffix: &str) -> [u64; 2] {
     let mut sim = Sim::new(1);

@@ -121,7 +121,7 @@ fn agents_with_wrong_or_no_key_cannot_join() {
     };
     wait_until("the member warns", TIMEOUT, || warned(&agents[0], "does not accept"));
     for agent in [&wrong_key, &no_key] {
-        wait_until("the outsider warns", TIMEOUT, || warned(agent, "no seed answers"));
+        wait_until("the outsider warns", TIMEOUT, || warned(agent, "has another key"));
     }
 }
 

@@ -3,8 +3,10 @@
 use std::time::Instant;
 
 use weft::{Cache, EntryOptions, Mesh, Policy, Raw, RestoreError};
+use weft_test_support::wait_until;
 
 use super::{peer, start, start_cluster};
+use crate::support::TIMEOUT;
 
 const KEYS: u64 = 10_000;
 
@@ -50,6 +52,31 @@ async fn restore_skips_only_entries_invalidated_since_the_snapshot() {
     // Later invalidations also apply to restored entries.
     caches[0].invalidate("600").acked(1).await.unwrap();
     assert_eq!(users.get("600"), None);
+}
+
+#[tokio::test]
+async fn restore_succeeds_after_a_late_join_although_loaded_values_were_removed() {
+    let (meshes, caches) = three_peers(["a", "b", "c"]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users");
+    assert!(caches[2].reserve("saved").fill(1));
+    caches[2].save_to(&file, &Raw).unwrap();
+    meshes[2].leave().await;
+
+    let seeds = dir.path().join("seeds");
+    let mesh = peer("restarts", "c").seed(format!("file:{}", seeds.display())).resume(&file);
+    let mesh = start(mesh).await;
+    let users = mesh.cache::<u64>("users").unwrap();
+    assert!(users.reserve("loaded").fill(2));
+    let join = std::thread::spawn({
+        let (users, seed) = (users.clone(), meshes[0].status().addr.to_string());
+        move || {
+            wait_until("the value is removed", TIMEOUT, || users.get("loaded").is_none());
+            std::fs::write(seeds, seed).unwrap();
+        }
+    });
+    assert_eq!(users.restore_from(&file, Raw).await.unwrap().restored, 1);
+    join.join().unwrap();
 }
 
 #[tokio::test]

@@ -40,7 +40,7 @@ fn resp_agent_with_another_key_refuses_and_says_why() {
 
     let b = joiner(&wrong);
     wait_until("the agent gives up on its seed", TIMEOUT, || {
-        b.status().is_ok_and(|status| status["warnings"].to_string().contains("no seed answers"))
+        b.status().is_ok_and(|status| status["warnings"].to_string().contains("has another key"))
     });
     let reason = "1 of 2 required members are live";
     for command in ["INCR orders", "GET orders"] {
