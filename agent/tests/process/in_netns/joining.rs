@@ -18,7 +18,7 @@ struct Fleet(TempDir);
 
 impl Fleet {
     fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().expect("a directory");
         new_key_file(&dir, "key");
         Self(dir)
     }
