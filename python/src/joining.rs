@@ -42,6 +42,8 @@ struct Joining {
     met_at: Option<Instant>,
     /// The number of requests for another host's members, which go to each of its peers in turn.
     requests: usize,
+    /// Since when this host has been a seed. The DNS answer that makes it one also lists others.
+    seed_since: Option<Instant>,
     /// The addresses last passed to `Mesh::set_siblings`.
     contacts: Vec<SocketAddr>,
     /// The slots of the suspended siblings that this process joins without.
@@ -56,6 +58,7 @@ pub(crate) fn spawn(peer: Arc<Peer>) -> io::Result<()> {
         started_at: Instant::now(),
         met_at: None,
         requests: 0,
+        seed_since: None,
         contacts: Vec::new(),
         excused: Vec::new(),
         has_greeted: false,
@@ -181,7 +184,7 @@ impl Joining {
     }
 
     /// Checks that the seeds have been reached, by this process or by a sibling.
-    fn check_seeds(&self, status: &Status) -> Result<(), String> {
+    fn check_seeds(&mut self, status: &Status) -> Result<(), String> {
         let peer = &self.peer;
         let caching = peer.with_roster(|roster| roster.siblings(Stage::Caching))?;
         let awaits_group = status.multicast.is_some() && self.started_at.elapsed() < GROUP_TIMEOUT;
@@ -195,7 +198,9 @@ impl Joining {
             return Err(reason.clone());
         }
         let cause = peer.mesh.silence().map(|cause| format!(": {cause}")).unwrap_or_default();
-        if self.started_at.elapsed() >= SEED_TIMEOUT && peer.mesh.is_seed() {
+        self.seed_since = peer.mesh.is_seed().then(|| self.seed_since.unwrap_or_else(Instant::now));
+        let has_greeted_seeds = self.seed_since.is_some_and(|at| at.elapsed() >= GOSSIP_TIMEOUT);
+        if self.started_at.elapsed() >= SEED_TIMEOUT && has_greeted_seeds {
             let message = "no other host has responded, so this seed host caches on its own";
             log(Level::Warning, format!("{message}{cause}"));
             return Ok(());

@@ -90,7 +90,7 @@ def test_variable_that_is_not_obeyed_is_named_and_changes_nothing(monkeypatch, c
     for name, value in (ignored | {"REGION": "eu", "BROKER": "off", "HTTP": "off"}).items():
         monkeypatch.setenv(f"WEFT_{name}", value)
     assert weft.ready()
-    [warning] = [it for it in weft.status().warnings if it.startswith("ignoring")]
+    [warning] = [it for it in weft.status().warnings if "have no effect" in it]
     assert all(f"WEFT_{name}" in warning for name in ignored), warning
     assert not any(name in warning for name in ("REGION", "BROKER", "HTTP")), warning
 

@@ -37,8 +37,9 @@ class Detector:
     def __init__(self, settings: Settings, plan: Plan, project: Path) -> None:
         self.settings, self.plan, self._next_search_at = settings, plan, 0.0
         self.description = _describe(settings, plan, project)
+        has_group = settings.key and ":" in os.environ.get("WEFT_MULTICAST", "")
         self._is_unseeded_container = not (
-            settings.seed or settings.bind or settings.runtime_dir
+            settings.seed or settings.bind or settings.runtime_dir or has_group
         ) and (
             any(os.access(path, os.F_OK) for path in _CONTAINER_FILES)
             or any(map(os.environ.get, _CONTAINER_VARIABLES))

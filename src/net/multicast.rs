@@ -103,6 +103,12 @@ pub(crate) struct MulticastPort {
 }
 
 impl MulticastPort {
+    /// Returns whether a peer can bind the port of `group`. The socket of a link-local group has a
+    /// wildcard address, and would take its unicast packets.
+    pub(crate) const fn shares_port(group: SocketAddr) -> bool {
+        !bind_addr(group).ip().is_unspecified()
+    }
+
     /// Binds the unicast socket of a peer that also joins `group`.
     ///
     /// A wildcard address claims its port for every address, so it has to share the group's port
@@ -112,10 +118,8 @@ impl MulticastPort {
         group: SocketAddr,
         options: &PortOptions,
     ) -> Result<UdpPort, BindError> {
-        // A group socket with a wildcard address would take the unicast packets.
-        let shares_port = addr.ip().is_unspecified()
-            && addr.port() == group.port()
-            && !bind_addr(group).ip().is_unspecified();
+        let shares_port =
+            addr.ip().is_unspecified() && addr.port() == group.port() && Self::shares_port(group);
         match shares_port.then(|| UdpSocket::bind((Ipv4Addr::LOCALHOST, addr.port()))) {
             Some(Ok(holder)) => UdpPort::open_beside(&holder, addr, options),
             _ => UdpPort::bind(addr, options.clone()),

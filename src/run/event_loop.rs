@@ -1,7 +1,6 @@
-//! The event loop: drives the peer, and passes on changes of the seeds and network interfaces.
+//! The event loop: drives the peer, and sleeps between its iterations.
 
-use std::cmp::Reverse;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,17 +15,14 @@ use super::saved_sources::Saver;
 use super::transport::Transport;
 use super::{Settings, now};
 use crate::directory::Directory;
-use crate::log;
-use crate::net::{self, Waker};
+use crate::net::Waker;
 use crate::seeds::{Resolver, Seeds};
 use crate::station::sources::SAVE_STATE_KEY;
 use crate::station::{ShutdownGuard, Station};
 
-/// Minimum interval between checks of the cache housekeeping threads, and for a missing route. The
+/// Minimum interval between checks of the cache housekeeping threads, and of routes and ports. The
 /// loop does not wake up just for these.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of members and seeds whose route is looked up when the host's addresses change.
-const ROUTE_LOOKUPS_MAX: usize = 16;
 
 /// The state owned by the event loop thread.
 pub(crate) struct EventLoop {
@@ -35,12 +31,14 @@ pub(crate) struct EventLoop {
     pub(super) settings: Settings,
     pub(super) station: Station,
     pub(super) io: Io,
-    waker: Arc<Waker>,
+    pub(super) waker: Arc<Waker>,
     resolver: Resolver,
-    seeds: watch::Receiver<Seeds>,
-    interfaces: Interfaces,
+    pub(super) seeds: watch::Receiver<Seeds>,
+    pub(super) interfaces: Interfaces,
     /// The host's addresses, from their change until one of them has a route to other peers.
-    new_addresses: Option<Vec<SocketAddr>>,
+    pub(super) new_addresses: Option<Vec<SocketAddr>>,
+    /// The consecutive checks at which this peer was cut off and its first port was free.
+    pub(super) free_checks: u8,
     gathering: Gathering,
     saver: Option<Saver>,
     next_check: Instant,
@@ -72,6 +70,7 @@ impl EventLoop {
             resolver,
             interfaces,
             new_addresses: None,
+            free_checks: 0,
             saver: None,
             next_check: Instant::ZERO,
         };
@@ -113,6 +112,7 @@ impl EventLoop {
                 self.next_check = time.at + CHECK_INTERVAL;
                 registry.restart_threads();
                 self.update_addresses(time);
+                self.return_to_first_port(time);
             }
             self.sleep();
         }
@@ -166,87 +166,6 @@ impl EventLoop {
                 break;
             }
         }
-    }
-
-    fn poll_interfaces(&mut self, time: Now) {
-        if let Some(addresses) = self.interfaces.changed_addresses() {
-            self.new_addresses = Some(addresses);
-            self.update_addresses(time);
-        }
-        if let Some(chosen) = self.interfaces.changed_multicast()
-            && let Transport::Udp(sockets) = &mut self.io.transport
-            && let Some(port) = &mut sockets.multicast
-        {
-            // Failures are already logged, and the status warns if multicast reaches no other host.
-            let _ = port.rejoin(chosen);
-            let on: Vec<_> =
-                port.group().interfaces().iter().map(|interface| &*interface.name).collect();
-            let on = on.join(" ");
-            log::info!(%on, "network interfaces changed; rejoined the multicast group");
-            self.station.view_stale = true;
-        }
-    }
-
-    /// Passes the host's addresses to the node, ordered by how many members and seeds are routed
-    /// from each.
-    fn update_addresses(&mut self, time: Now) {
-        let Some(mut addresses) = self.new_addresses.take() else { return };
-        let own = &self.station.peer.node.config().name;
-        let others = self.station.peer.node.members().filter(|(identity, _)| identity.name != *own);
-        let others = others.map(|(identity, _)| identity.addr.ip());
-        let seeds = self.seeds.borrow().addrs.clone().into_iter().map(|seed| seed.first.ip());
-        let sources: Vec<IpAddr> =
-            others.chain(seeds).take(ROUTE_LOOKUPS_MAX).filter_map(net::source_ip_for).collect();
-        let has_others =
-            self.station.peer.node.members().count() > 1 || !self.seeds.borrow().addrs.is_empty();
-        if has_others && sources.is_empty() {
-            // No address has a route to any peer. A route can appear long after its address.
-            self.new_addresses = Some(addresses);
-            return;
-        }
-        if self.settings.follows_seeds && self.io.transport.local_addr().is_ipv6() {
-            // Other hosts cannot reach the IPv4 address that was advertised at the start.
-            addresses.retain(SocketAddr::is_ipv6);
-        }
-        let route_count = |addr: &SocketAddr| sources.iter().filter(|ip| **ip == addr.ip()).count();
-        addresses.sort_by_key(|addr| Reverse(route_count(addr)));
-        self.station.peer.node.set_addresses(time, addresses);
-        self.station.view_stale = true;
-    }
-
-    fn update_seeds(&mut self, time: Now) {
-        let seeds = self.seeds.borrow_and_update().clone();
-        let remote = seeds.addrs.iter().map(|seed| seed.first.ip()).filter(|ip| !ip.is_loopback());
-        if remote.map(|ip| ip.is_ipv6()).min() == Some(true) {
-            self.add_ipv6(time);
-        }
-        let (bound, reach) =
-            (self.io.transport.local_addr(), self.station.peer.node.config().reach);
-        self.station.set_seeds(time, seeds, |seed| {
-            let is_here = || match (bound.ip(), seed.first.ip()) {
-                (own, ip) if own.is_unspecified() => net::is_local_ip(ip),
-                // A host's own name often resolves to loopback.
-                (own, ip) => own == ip || ip.is_loopback() && !own.is_loopback(),
-            };
-            seed.has_port(bound.port()) && reach.includes(seed.first) && is_here()
-        });
-    }
-
-    /// Moves a peer from its default address to `[::]`. Listening there from the start would expose
-    /// meshes on private IPv4 networks, whose hosts can have public IPv6 addresses.
-    fn add_ipv6(&mut self, time: Now) {
-        let Transport::Udp(sockets) = &mut self.io.transport else { return };
-        if !self.settings.follows_seeds || sockets.port.local_addr().is_ipv6() {
-            return;
-        }
-        match sockets.port.dual_stack(&self.settings.port_options()) {
-            Ok(port) => sockets.port = port,
-            Err(error) => return log::warn!("the seeds have only IPv6 addresses, but {error}"),
-        }
-        self.station.peer.node.reach_all();
-        let (bound, waker) = (sockets.port.local_addr(), Arc::clone(&self.waker));
-        self.interfaces.follow(bound, move || waker.wake());
-        self.poll_interfaces(time);
     }
 
     fn publish_view(&mut self, time: Now) {

@@ -4,6 +4,7 @@
 //! its own thread, so that a busy or blocking application cannot delay failure detection or repair.
 //! A second thread runs slow, infrequent work on tokio: metadata gossip and seed resolution.
 
+mod addresses;
 mod broker_port;
 mod error;
 mod event_loop;

@@ -10,7 +10,7 @@ use weft_proto::time::Now;
 
 use super::SourceFile;
 use crate::broker::DynBroker;
-use crate::net::PortOptions;
+use crate::net::{BindError, MulticastPort, PortOptions, UdpPort};
 use crate::replicated::ReplicaTable;
 use crate::seeds::Seed;
 use crate::station::{Capacities, Running, Shared, Station};
@@ -38,6 +38,8 @@ pub(crate) struct Settings {
     pub(crate) bind: SocketAddr,
     /// Whether `bind` is a default, which gives way to `[::]` if the seeds have only IPv6 addresses.
     pub(crate) follows_seeds: bool,
+    /// Whether `bind` is a default, and has a further port only if the default one was taken.
+    pub(crate) prefers_first_port: bool,
     pub(crate) advertise: Option<SocketAddr>,
     pub(crate) seeds: Vec<Seed>,
     pub(crate) multicast: Option<Multicast>,
@@ -64,6 +66,13 @@ impl Settings {
             send_buffer: self.socket_buffer,
             portable: self.portable,
             ..PortOptions::default()
+        }
+    }
+
+    pub(super) fn bind_unicast(&self, addr: SocketAddr) -> Result<UdpPort, BindError> {
+        match &self.multicast {
+            Some(it) => MulticastPort::bind_unicast(addr, it.group, &self.port_options()),
+            None => UdpPort::bind(addr, self.port_options()),
         }
     }
 

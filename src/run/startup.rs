@@ -22,7 +22,7 @@ use super::{Settings, StartError, now, random_bytes, saved_sources};
 use crate::directory::{Directory, DirectoryConfig};
 use crate::finding::code;
 use crate::log;
-use crate::net::{self, MulticastError, MulticastPort, PortOptions, UdpPort, Waker};
+use crate::net::{self, MulticastError, MulticastPort, PortOptions, Waker};
 use crate::replicated::ReplicaTable;
 use crate::seeds::Resolver;
 use crate::station::Running;
@@ -147,7 +147,11 @@ fn join_multicast(
         ) => Err(error.into()),
         Err(error) => {
             let warning = format!("multicast is disabled, so discovery relies on seeds: {error}");
-            let remedy = "correct the cause and restart, or turn multicast off";
+            let remedy = if MulticastPort::shares_port(multicast.group) {
+                "correct the cause and restart, or turn multicast off"
+            } else {
+                "give a link-local group a port that no peer binds"
+            };
             findings.push(Finding::new(code::MULTICAST, Severity::Info, warning.clone(), remedy));
             log::warn!("{warning}");
             Ok(None)
@@ -161,10 +165,7 @@ fn open_sockets(
     findings: &mut Vec<Finding>,
 ) -> Result<(Sockets, SocketAddr), StartError> {
     let options = settings.port_options();
-    let port = match &settings.multicast {
-        Some(multicast) => MulticastPort::bind_unicast(settings.bind, multicast.group, &options)?,
-        None => UdpPort::bind(settings.bind, options.clone())?,
-    };
+    let port = settings.bind_unicast(settings.bind)?;
     let addr = match settings.advertise {
         Some(addr) if addr.port() == 0 => SocketAddr::new(addr.ip(), port.local_addr().port()),
         Some(addr) => addr,

@@ -68,6 +68,13 @@ pub(crate) struct Seeds {
     pub(crate) warnings: Vec<String>,
 }
 
+impl Seeds {
+    /// Returns whether no seed was given. A seed file without a usable entry leaves only a warning.
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.addrs.is_empty() && self.unresolved.is_empty() && self.warnings.is_empty()
+    }
+}
+
 /// Resolves seeds until it is stopped or dropped.
 #[derive(Debug)]
 pub(crate) struct Resolver {

@@ -176,7 +176,19 @@ impl Diagnostics {
             Finding::new(code::ADVERTISED_UNREACHABLE, Severity::Warning, message, remedy)
                 .about(who.name.as_str())
         }));
-        findings.extend(rejections.into_iter().map(|(_, finding)| finding));
+        // Another application that searches this host's ports sends a single packet.
+        let [key, cluster, _] = node.rejections_continue(now);
+        let is_lasting = |(from, finding): &(SocketAddr, Finding)| {
+            let is_series = match &*finding.code {
+                code::KEY_MISMATCH => key,
+                code::CLUSTER_MISMATCH => cluster,
+                _ => true,
+            };
+            is_series
+                || seeds.contains(from)
+                || self.findings.iter().any(|it| it.code == finding.code)
+        };
+        findings.extend(rejections.into_iter().filter(is_lasting).map(|(_, finding)| finding));
         self.logged.retain(|finding| findings.contains(finding));
         let has_new = findings.iter().any(|finding| !self.logged.contains(finding));
         self.findings = findings;

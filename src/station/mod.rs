@@ -315,8 +315,7 @@ impl Station {
 
     /// Replaces the resolved seeds. `is_own` recognises those that stand for this peer.
     pub(crate) fn set_seeds(&mut self, time: Now, seeds: Seeds, is_own: impl Fn(SeedAddr) -> bool) {
-        // A seed file without a usable entry leaves only a warning.
-        if seeds != Seeds::default() {
+        if !seeds.is_empty() {
             self.peer.node.expect_others();
         }
         self.search.set_seeds(seeds, is_own, time);
@@ -330,6 +329,14 @@ impl Station {
         self.peer.node.live_members() == 0
             || self.search.is_apart && self.has_other_seeds()
             || self.probation.is_clearing
+    }
+
+    /// Returns whether the peer has met no other host, although there may be one.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let node = &self.peer.node;
+        let knows_other_hosts =
+            || node.members().any(|(it, _)| it.addr.ip() != node.config().addr.ip());
+        self.search.is_apart && (self.has_other_seeds() || !node.joined() || knows_other_hosts())
     }
 
     fn has_other_seeds(&self) -> bool {

@@ -49,10 +49,10 @@ impl Probation {
     /// Starts or ends the checks. Call it when the seeds or members change.
     pub(super) fn update(&mut self, search: &Search, node: &Node, now: Now) {
         self.has_met |= node.live_members() > 0;
-        let seeds = &search.resolved;
-        let has_seeds = !(seeds.addrs.is_empty() && seeds.unresolved.is_empty());
+        let has_seeds = !search.resolved.is_empty();
         let is_at_risk = has_seeds && (!self.has_met || self.may_be_unlisted(search, node, now));
-        self.check_at = (self.is_clearing || is_at_risk && !search.is_seed(node, now))
+        let is_exempt = || search.is_seed(node, now) || search.is_only_host(node);
+        self.check_at = (self.is_clearing || is_at_risk && !is_exempt())
             .then(|| self.check_at.unwrap_or(now.at + CLEAR_INTERVAL));
     }
 

@@ -11,7 +11,7 @@ use weft_proto::event::NodeConfig;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
-use crate::seeds::{HOST_PORTS, SeedAddr, Seeds};
+use crate::seeds::{DEFAULT_PORT, HOST_PORTS, SeedAddr, Seeds};
 
 /// The first pass over new ranges covers two hosts in half a second. It starts after one interval,
 /// by which a seed on its first port has usually responded.
@@ -183,6 +183,18 @@ impl Search {
         self.sought.iter().any(|it| it.is_own) || node.echoed(now).is_some()
     }
 
+    /// Returns whether the seeds name nothing but this host, as those of a single replica do, even
+    /// if its port is not among theirs.
+    pub(super) fn is_only_host(&self, node: &Node) -> bool {
+        let own = node.config().addr.ip();
+        let is_here = |Sought { seed, .. }: &Sought| {
+            let is_host = seed.is_range && seed.first.port() == DEFAULT_PORT;
+            is_host && (seed.first.ip() == own || seed.first.ip().is_loopback())
+        };
+        let has_all = !self.sought.is_empty() && self.resolved.unresolved.is_empty();
+        has_all && !own.is_loopback() && self.sought.iter().all(is_here)
+    }
+
     /// Returns whether a seed stands for `addr`.
     pub(super) fn covers(&self, addr: SocketAddr) -> bool {
         self.sought.iter().any(|it| it.seed.contains(addr))
@@ -193,12 +205,16 @@ impl Search {
     /// Other ports of a range can belong to other applications. Until a member is found there, the
     /// address is therefore the one with this peer's own port.
     pub(super) fn others(&self, node: &Node) -> BTreeSet<SocketAddr> {
-        let port = node.config().addr.port();
+        let NodeConfig { reach, addr: own, .. } = *node.config();
+        // A name can have addresses of both IP versions, of which one suffices.
+        let is_reachable = |it: &&Sought| reach.includes(it.seed.first);
+        let has_reachable = self.sought.iter().any(|it| is_reachable(&it));
         let others =
-            self.sought.iter().filter(|it| !it.is_own).map(|Sought { seed, met, .. }| {
-                let same_port = || seed.nth(port.checked_sub(seed.first.port())?);
-                met.or_else(same_port).unwrap_or(seed.first)
-            });
+            self.sought.iter().filter(|it| !it.is_own && (is_reachable(it) || !has_reachable));
+        let others = others.map(|Sought { seed, met, .. }| {
+            let same_port = || seed.nth(own.port().checked_sub(seed.first.port())?);
+            met.or_else(same_port).unwrap_or(seed.first)
+        });
         others.chain(self.siblings.iter().copied()).collect()
     }
 }

@@ -14,11 +14,17 @@ pub(super) fn explain(search: &Search, node: &Node, now: Now, bound: SocketAddr)
     match node.refused_by(now) {
         Some((from, DropReason::ForeignCluster)) => {
             let cause = format!("the peer at {from} is not in the cluster \"{}\"", config.cluster);
-            return [cause, "give all peers the same cluster name".into()];
+            return [
+                cause,
+                "if it belongs to this application, give both the same cluster name".into(),
+            ];
         }
         Some((from, _)) => {
             let cause = format!("the peer at {from} has another key");
-            return [cause, "give all peers the same key file".into()];
+            return [
+                cause,
+                "if it belongs to this application, give both the same key file".into(),
+            ];
         }
         None => {}
     }
@@ -26,9 +32,17 @@ pub(super) fn explain(search: &Search, node: &Node, now: Now, bound: SocketAddr)
     addrs.retain(|addr| !search.siblings.contains(addr));
     let is_loopback = |addr: &SocketAddr| addr.ip().is_loopback();
     let (cause, remedy) = match (addrs.first(), seeds.unresolved.first()) {
+        (None, Some(file)) if file.starts_with("file:") => (
+            format!("the seed {file} has no address yet"),
+            "create the file, and list the seeds in it",
+        ),
         (None, Some(seed)) => (
             format!("the seed {seed} has no address yet"),
             "check the name; in Kubernetes, use a headless Service with publishNotReadyAddresses",
+        ),
+        (None, None) if seeds.addrs.is_empty() && !seeds.is_empty() => (
+            "the seed file has no address yet".to_owned(),
+            "list the seeds in it, including this host if it is the first",
         ),
         (Some(seed), _) if !addrs.iter().any(|&addr| config.reach.includes(addr)) => (
             format!("the seed {seed} has another IP version than this peer's address {bound}"),
@@ -46,7 +60,7 @@ pub(super) fn explain(search: &Search, node: &Node, now: Now, bound: SocketAddr)
 fn no_answer(search: &Search, node: &Node, now: Now, bound: SocketAddr) -> [String; 2] {
     let mut remedy =
         "check that the seeds are running, their addresses are correct and no firewall \
-                      blocks UDP; a different key and cluster name show in their warnings"
+                      blocks UDP; if they have another key or cluster name, their warnings say so"
             .to_owned();
     if !search.resolved.addrs.iter().any(|seed| seed.is_range) {
         remedy += "; a seed without a port also finds peers on a host's further ports";

@@ -68,7 +68,10 @@ impl Station {
     /// Explains why a peer that expects other hosts has none among its members.
     fn silence(&self, now: Now, surroundings: &dyn Surroundings) -> Option<String> {
         match surroundings.attachment() {
-            Attachment::Udp { bound, .. } if self.search.is_apart && self.has_other_seeds() => {
+            Attachment::Udp { bound, .. }
+                if self.search.is_apart
+                    && (self.has_other_seeds() || self.probation.is_clearing) =>
+            {
                 Some(silence::explain(&self.search, &self.peer.node, now, bound).join("; "))
             }
             _ if self.peer.node.live_members() == 0 && !self.needs_seed => {

@@ -489,7 +489,9 @@ impl AgentConfig {
         let builder = match broker {
             Some(broker) => builder.broker(broker).start_during_outage(true),
             None if self.bind.origin == SettingSource::Default => {
-                let name = self.name.value.is_none().then_some(host_name as fn(_) -> _);
+                // The list of voters has a voter's name, whichever port it gets.
+                let is_named = self.name.value.is_some() || self.strong_dir.value.is_some();
+                let name = (!is_named).then_some(host_name as fn(_) -> _);
                 builder.place_agent(self.bind.value.ip(), name)
             }
             None => builder.bind(self.bind.value),

@@ -204,7 +204,8 @@ pub(super) fn name_variable(error: StartError) -> StartError {
         ),
         StartError::Bind(BindError::InUse { .. }) => (
             "WEFT_BIND",
-            format!("{error}; unset the variable, so that each process takes its own port"),
+            format!("{error}; each process takes its own port unless this variable or the advertised \
+                 address names one"),
         ),
         StartError::Bind(_) => ("WEFT_BIND", format!("{error}; choose another address")),
         StartError::Advertise(_) | StartError::BrokerConflict("advertise") => {

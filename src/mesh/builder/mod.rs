@@ -776,7 +776,8 @@ impl MeshBuilder {
         let warning = if self.standalone {
             Profile::warn("standalone", &self.network_settings())
         } else if !self.ignored_variables.is_empty() {
-            Some(Profile::log(format!("ignoring {}", self.ignored_variables.join("; "))))
+            let problems = self.ignored_variables.join("; ");
+            Some(Profile::log(format!("some variables have no effect: {problems}")))
         } else {
             Profile::warn("networked", self.time.as_ref().map(|_| "clock").as_slice())
         };
@@ -855,6 +856,10 @@ impl MeshBuilder {
         if let Some(Program::Worker(_)) = self.program {
             seeds.iter_mut().for_each(|seed| seed.is_range = true);
         }
+        let prefers_first_port = !self.has_bind
+            && self.bind.ip().is_unspecified()
+            && self.advertise.is_none()
+            && !matches!(self.program, Some(Program::Worker(_)));
         let follows_seeds = !self.has_bind
             && self.bind.ip() == Ipv4Addr::UNSPECIFIED
             && (self.advertise, &self.multicast) == (None, &None);
@@ -901,6 +906,7 @@ impl MeshBuilder {
             bind: self.bind,
             advertise: self.advertise,
             follows_seeds,
+            prefers_first_port,
             seeds,
             multicast: self.multicast,
             broker: self.broker,

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::{DEFAULT_PORT, MeshBuilder};
 use crate::mesh::Mesh;
-use crate::net::{self, BindError};
+use crate::net::{self, BindError, MulticastPort};
 use crate::run::StartError;
 use crate::seeds::{HOST_PORTS, Seed};
 use crate::setting::address::default_ip;
@@ -70,7 +70,7 @@ impl MeshBuilder {
             self.bind.set_ip(self.default_ip());
         }
         let first = self.bind.port();
-        let ports = match program {
+        let mut ports: Vec<u16> = match program {
             Program::Worker(last) if first == 0 => last.into_iter().chain([0]).collect(),
             Program::Worker(last) => {
                 let ports = first..=first.saturating_add(HOST_PORTS - 2);
@@ -87,6 +87,9 @@ impl MeshBuilder {
             _ if self.bind.ip().is_loopback() => LOCAL_PORTS.collect(),
             _ => (DEFAULT_PORT..DEFAULT_PORT + HOST_PORTS).collect(),
         };
+        let group = self.multicast.as_ref().map(|multicast| multicast.group);
+        let reserved = group.filter(|&group| !MulticastPort::shares_port(group));
+        ports.retain(|&port| reserved.is_none_or(|group| group.port() != port));
         self.start_among(program, ports).await
     }
 

@@ -200,6 +200,8 @@ fn only_a_peer_that_others_may_have_missed_loses_values() {
     for (peer, keeps) in peers {
         assert_eq!(keeps_values(&mut sim, peer, SECOND), keeps, "{}", sim.mesh(peer).name());
     }
+    let odd = start_on_port(&mut sim, 9000, peer("odd", &["odd"]));
+    assert!(keeps_values(&mut sim, odd, SECOND), "its host is the only seed");
     sim.crash(peers[2].0);
     assert!(keeps_values(&mut sim, peers[3].0, 60 * SECOND), "it has joined");
 
@@ -268,6 +270,18 @@ fn joined_mesh_finds_a_peer_that_starts_on_a_further_port_of_a_seed() {
     sim.start_mesh(peer("web", &[]));
     sim.run_for(11 * SECOND);
     assert_eq!(sim.node(member).live_members(), 2);
+}
+
+#[test]
+fn peer_of_another_cluster_does_not_report_a_single_pass_over_its_ports() {
+    let mut sim = Sim::new(1);
+    let other = start_on_port(&mut sim, PORT + 9, Mesh::builder("blog").name("web").seed("web"));
+    sim.start_mesh(peer("shop", &["web"]));
+    sim.run_for(SECOND / 2);
+    assert!(sim.node(other).foreign_cluster(sim.time_at(other)).is_some());
+    let mesh = sim.mesh(other);
+    sim.block_on(mesh.refresh());
+    assert_eq!(mesh.status().warnings, [""; 0]);
 }
 
 /// Returns the packets and bytes of an idle mesh in five minutes.

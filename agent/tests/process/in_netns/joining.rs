@@ -54,6 +54,50 @@ fn seed_and_key_connect_peers_on_any_port_of_a_host() {
 
 #[test]
 #[ignore = "needs root"]
+fn copy_that_overlaps_its_predecessor_ends_on_the_only_port_that_the_firewall_allows() {
+    let (net, fleet) = (Net::new(2), Fleet::new());
+    for host in net.hosts() {
+        let rule = "-A INPUT -i eth0 -p udp ! --dport 7946 -j DROP".split(' ');
+        assert!(host.command("iptables").args(rule).status().unwrap().success());
+    }
+    let [web, other] = net.hosts() else { unreachable!() };
+    let start = |host, name| Agent::start(fleet.agent(host, name).with("--seed", web.ip));
+    let (old, remote) = (start(web, "old"), start(other, "remote"));
+    let new = start(web, "new");
+    assert_eq!(new.mesh(), web.addr(7947));
+    wait_until("the old copy knows all", TIMEOUT, || old.alive() == 3);
+    old.terminate(TIMEOUT);
+    wait_until("the copy moves", TIMEOUT, || {
+        new.status().is_ok_and(|status| status["addr"] == web.addr(7946).to_string())
+    });
+    wait_for_agreement(&[new, remote]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn single_replica_is_healthy_if_its_name_also_has_an_ipv6_address() {
+    let (net, fleet) = (Net::new(1), Fleet::new());
+    let (host, seeds) = (&net.hosts()[0], fleet.0.path().join("seeds"));
+    fs::write(&seeds, format!("{}\n[{}]", host.ip, host.add_ipv6())).unwrap();
+    let spec = fleet.agent(host, "single").with("--seed", format!("file:{}", seeds.display()));
+    let agent = Agent::start(spec);
+    wait_until("it is ready", TIMEOUT, || agent.status().is_ok_and(|it| it["ready"] == true));
+    assert_eq!(agent.health()["status"], "healthy", "{}", agent.health());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn link_local_group_keeps_its_port_to_itself() {
+    let (net, fleet) = (Net::new(2), Fleet::new());
+    let start = |(host, name): (&Host, _)| {
+        host.add_ipv6();
+        Agent::start(fleet.agent(host, name).with("--multicast", "[ff12::79]:7946"))
+    };
+    wait_for_agreement(&Vec::from_iter(net.hosts().iter().zip(["a", "b"]).map(start)));
+}
+
+#[test]
+#[ignore = "needs root"]
 fn second_agent_without_settings_joins_the_first_under_its_own_name() {
     let net = Net::new(1);
     let start = |_| Agent::start(AgentSpec::new(WEFT, [""; 0]).on(&net.hosts()[0]));
@@ -70,6 +114,7 @@ fn peers_move_to_ipv6_if_their_seeds_turn_out_to_have_no_other_address() {
     let (net, fleet) = (Net::new(3), Fleet::new());
     let addresses = Vec::from_iter(net.hosts().iter().map(Host::add_ipv6));
     let seeds = fleet.0.path().join("seeds");
+    fs::write(&seeds, "").unwrap();
     let agent = |host: usize, name| {
         fleet.agent(&net.hosts()[host], name).with("--seed", format!("file:{}", seeds.display()))
     };
