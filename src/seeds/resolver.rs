@@ -119,6 +119,9 @@ impl Resolver {
                 // An unresolved seed may lead to another part of the mesh.
                 retry = if seeds.unresolved.is_empty() {
                     interval
+                } else if *alone.borrow() {
+                    // The backoff starts when another peer finds this one.
+                    interval.min(SEARCH_INTERVAL)
                 } else {
                     interval.min(retry * 5 / 4)
                 };
@@ -471,6 +474,19 @@ mod tests {
             seeds.changed().await.unwrap();
             assert_eq!(start.elapsed().as_secs(), seconds, "change {port}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unresolved_seed_is_retried_soon_after_a_long_search_has_ended() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("seeds");
+        let resolver = Resolver::start(vec![file(&path)]);
+        tokio::time::sleep(Duration::from_millis(60_500)).await;
+        resolver.set_alone(false);
+        fs::write(&path, "127.0.0.1:1").unwrap();
+        let start = Instant::now();
+        resolver.watch().wait_for(|seeds| seeds.unresolved.is_empty()).await.unwrap();
+        assert!(start.elapsed() <= SEARCH_INTERVAL, "{:?}", start.elapsed());
     }
 
     #[test]
