@@ -114,7 +114,7 @@ impl Joining {
 
     /// Returns why the process must not cache yet.
     fn check(&mut self) -> Result<(), String> {
-        let mesh = &self.peer.mesh;
+        let mesh = self.peer.mesh.clone();
         block_on(mesh.refresh());
         let status = mesh.status();
         let mut siblings = self.peer.with_roster(|roster| roster.siblings(Stage::Listening))?;

@@ -81,8 +81,9 @@ def is_caching(arguments: Mapping[str, object]) -> bool:
         if not isinstance(given, bool):
             raise TypeError(f"invalid caching: expected True or False, not {given!r}")
         return given
+    text = _variable("WEFT_CACHING")
     try:
-        return bool(_native.parse_setting("caching", _variable("WEFT_CACHING") or "on"))
+        return text is None or bool(_native.parse_setting("caching", text))
     except ValueError as error:
         raise ValueError(f"invalid WEFT_CACHING: {error}") from None
 
@@ -117,7 +118,9 @@ def _path(value: Any) -> Path:
 
 
 def _variable(name: str) -> str | None:
-    return os.fsdecode(_native.trim_variable(os.fsencode(os.environ.get(name, "")))) or None
+    if not (text := os.environ.get(name)):
+        return None
+    return os.fsdecode(_native.trim_variable(os.fsencode(text))) or None
 
 
 def _parse(name: str, value: object) -> object:
