@@ -653,8 +653,9 @@ impl Mesh {
         Ok(())
     }
 
-    /// Replaces the addresses of this application's other processes on this host. They are contacted
-    /// like seeds, but do not count as having joined the other hosts. Not part of the public API.
+    /// Replaces the addresses of this application's other processes on this host. They are
+    /// contacted like seeds, but do not count as having joined the other hosts. Not part of the
+    /// public API.
     #[doc(hidden)]
     pub async fn set_siblings(&self, addrs: Vec<SocketAddr>) {
         if let Some(running) = &self.inner.running {

@@ -405,7 +405,8 @@ impl Registry {
     }
 
     /// Empties the shared caches of a peer that may be missing invalidations. Unlike a
-    /// [flush](Self::flush), this stands for no known record, so it keeps leases and is not repeated.
+    /// [flush](Self::flush), this stands for no known record, so it keeps leases and is not
+    /// repeated.
     ///
     /// With `awaits_restore`, it also spares the snapshots that a warm restart has yet to read.
     pub(crate) fn clear_shared(&self, awaits_restore: bool) {

@@ -36,7 +36,8 @@ pub(crate) struct Settings {
     /// startup, such as the address and generation.
     pub(crate) node: NodeConfig,
     pub(crate) bind: SocketAddr,
-    /// Whether `bind` is a default, which gives way to `[::]` if the seeds have only IPv6 addresses.
+    /// Whether `bind` is a default, which gives way to `[::]` if the seeds have only IPv6
+    /// addresses.
     pub(crate) follows_seeds: bool,
     /// Whether `bind` is a default, and has a further port only if the default one was taken.
     pub(crate) prefers_first_port: bool,

@@ -60,7 +60,8 @@ impl SeedSpec {
 pub(crate) struct Seeds {
     /// Up to [`SEED_ADDRS_MAX`] addresses, sorted and without duplicates.
     pub(crate) addrs: Vec<SeedAddr>,
-    /// Whether a name lists several hosts. Such a list changes with the fleet, and can lag behind it.
+    /// Whether a name lists several hosts. Such a list changes with the fleet, and can lag behind
+    /// it.
     pub(crate) has_fleet_name: bool,
     /// Host names that have never resolved, and files that have never been read.
     pub(crate) unresolved: Vec<String>,

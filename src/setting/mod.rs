@@ -1,4 +1,5 @@
-//! The syntax of the settings that the library, the agent and Python share. Not part of the public API.
+//! The syntax of the settings that the library, the agent and Python share. Not part of the public
+//! API.
 
 pub mod address;
 pub mod path;

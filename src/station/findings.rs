@@ -55,8 +55,8 @@ impl Station {
             multicast.for_each(|finding| finding.severity = Warning);
         }
         if self.probation.is_clearing && node.is_introduced() {
-            let message = "no seed is a member, so new peers cannot find this one, and cached values \
-                           last under a second";
+            let message = "no seed is a member, so new peers cannot find this one, and cached \
+                           values last under a second";
             let remedy = "start a seed, or wait until DNS lists the new peers";
             findings.push(Finding::new(code::SEED, Info, message, remedy));
         }

@@ -92,7 +92,8 @@ impl Probation {
         }
     }
 
-    /// Returns whether newer peers may still be given only the addresses of this one's predecessors.
+    /// Returns whether newer peers may still be given only the addresses of this one's
+    /// predecessors.
     fn may_be_unlisted(&self, search: &Search, node: &Node, now: Now) -> bool {
         search.resolved.has_fleet_name
             && !node.config().multicast

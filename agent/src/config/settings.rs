@@ -159,8 +159,9 @@ settings! {
     /// File with the encryption keys, one per line [default: none]
     ///
     /// The first key encrypts outgoing packets, and all keys decrypt. The file must not be
-    /// group-writable or accessible to other users, unless it is a container's secret. Generate a key with `weft keys new`. WEFT_KEY
-    /// can supply a key instead; there is no flag for it, because other users can read flags.
+    /// group-writable or accessible to other users, unless it is a container's secret. Generate a
+    /// key with `weft keys new`. WEFT_KEY can supply a key instead; there is no flag for it,
+    /// because other users can read flags.
     KEY_FILE = flag("key-file", Text, "FILE").essential(),
     keys: SecretConfig = secret(KEY) => print::secret_file(keys);
     /// Allow a non-loopback address or broker without encryption

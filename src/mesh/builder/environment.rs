@@ -58,8 +58,8 @@ impl MeshBuilder {
     /// [`start`](Self::start) fail with [`StartError::Setting`].
     ///
     /// Without a bind address, a peer that may have other hosts to talk to listens on all
-    /// interfaces, on the first free port from 7946 to 8010. Any other takes the first free loopback
-    /// port from 7946 to 7977, and uses the occupied ones as seeds.
+    /// interfaces, on the first free port from 7946 to 8010. Any other takes the first free
+    /// loopback port from 7946 to 7977, and uses the occupied ones as seeds.
     ///
     /// # Examples
     ///
@@ -204,8 +204,8 @@ pub(super) fn name_variable(error: StartError) -> StartError {
         ),
         StartError::Bind(BindError::InUse { .. }) => (
             "WEFT_BIND",
-            format!("{error}; each process takes its own port unless this variable or the advertised \
-                 address names one"),
+            format!("{error}; each process takes its own port unless this variable or the \
+                 advertised address names one"),
         ),
         StartError::Bind(_) => ("WEFT_BIND", format!("{error}; choose another address")),
         StartError::Advertise(_) | StartError::BrokerConflict("advertise") => {
