@@ -16,10 +16,11 @@ die() { echo "scripts/install-tools.sh: $*" >&2; exit 2; }
 has() { command -v "$1" > /dev/null; }
 
 known=(
-  actionlint cargo-deny cargo-nextest chromium curl faketime firefox-esr groupadd ip iptables jq kcat
-  mariadbd mdbook memcached nats-server nginx node openssl pgbouncer postgres prometheus
-  prometheus-redis-exporter python3 python3-dev python3.10 python3.14 qemu redis-8.8 redis-server
-  script shasum shellcheck skopeo systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd weed
+  actionlint cargo-deny cargo-nextest chromium coredns curl debian-postgres debian-python3 docker
+  faketime firefox-esr groupadd ip iptables jq kcat kubernetes mariadbd mdbook memcached nats-server
+  nginx node openssl pgbouncer postgres prometheus prometheus-redis-exporter python3 python3-dev
+  python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo systemd-analyze
+  umoci vagrant valgrind valkey-9.1 varnishd weed
 )
 (($# > 0)) || set -- "${known[@]}"
 
@@ -31,6 +32,12 @@ for tool in "$@"; do
     chromium | curl | faketime | firefox-esr | iptables | jq | kcat | openssl | pgbouncer | shellcheck \
       | skopeo | umoci | vagrant | valgrind) need "$tool" "$tool" ;;
     -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' scripts/install-tools.sh; echo "Tools: ${known[*]}"; exit ;;
+    # The suite `containers` copies these into images, so other installations do not serve.
+    debian-postgres) compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || missing+=(postgresql) ;;
+    debian-python3) /usr/bin/python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv) ;;
+    docker) # only its libraries, because it is unpacked below
+      dpkg --status libdevmapper1.02.1 libseccomp2 > /dev/null 2>&1 || missing+=(libdevmapper1.02.1 libseccomp2)
+      ;;
     groupadd) need groupadd passwd ;;
     ip) need ip iproute2 ;;
     mariadbd) need mariadbd mariadb-server-core; need my_print_defaults mariadb-client-core ;;
@@ -89,10 +96,23 @@ extract() {
   rm -rf "${tools:?}/$package" "$tools/$package"_*.deb
 }
 
-# conda DIRECTORY PACKAGE=VERSION: installs a package that Debian lacks from conda-forge.
+# unpack DIRECTORY PACKAGE...: takes whole packages, whose installation would replace the host's own.
+unpack() {
+  local directory=$tools/$1 package
+  [ ! -d "$directory" ] || return 0
+  has apt-get || die "$2 is missing, and needs Debian's apt-get"
+  apt-cache show "${@:2}" > /dev/null 2>&1 || apt-get update -qq
+  for package in "${@:2}"; do
+    (cd "$tools" && apt-get download -qq "$package" && dpkg-deb -x "$package"_*.deb "$directory.new")
+    rm "$tools/$package"_*.deb
+  done
+  mv "$directory.new" "$directory"
+}
+
+# conda DIRECTORY PACKAGE=VERSION...: installs packages that Debian lacks from conda-forge.
 conda() {
   has micromamba || die "$2 is missing; install it, or micromamba to fetch it"
-  micromamba create --yes --quiet --prefix "$tools/$1" --channel conda-forge "$2"
+  micromamba create --yes --quiet --prefix "$tools/$1" --channel conda-forge "${@:2}"
 }
 
 # from_conda COMMAND PACKAGE=VERSION [PROGRAM]: PROGRAM is the command's name in the package.
@@ -111,6 +131,15 @@ for tool in "$@"; do
       has cargo-deny || cargo install --locked --root "$tools" cargo-deny@0.19.0
       ;;
     cargo-nextest) has cargo-nextest || cargo install --locked --root "$tools" cargo-nextest@0.9.143 ;;
+    # The suite `containers` runs these in a sandbox that has its own PATH.
+    coredns) [ -x "$tools/coredns/bin/coredns" ] || conda coredns coredns=1.8 ;;
+    docker)
+      unpack docker docker.io containerd runc containernetworking-plugins
+      [ -x "$tools/compose/bin/docker-compose" ] || conda compose docker-compose=5.5
+      ;;
+    kubernetes)
+      [ -x "$tools/kubernetes/bin/kubelet" ] || conda kubernetes kubernetes-{client,node,server}=1.34 etcd=3.4
+      ;;
     mdbook)
       from_conda lychee lychee=0.23.0
       from_conda mdbook mdbook=0.5.2

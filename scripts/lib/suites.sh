@@ -162,6 +162,16 @@ check_platforms() {
   step "platforms: packaged crates" scripts/check-packages.sh
 }
 
+tools[containers]="root coredns debian-postgres debian-python3 docker kubernetes openssl python3"
+build_containers() { step "containers: build" scripts/test-containers.sh build; }
+test_containers() {
+  local platform
+  ((${#root_options[@]} == 0)) || return 0
+  for platform in kubernetes compose ipv6 multicast; do
+    step "containers: $platform" scripts/test-containers.sh "$platform"
+  done
+}
+
 tools["macos-limits"]="root"
 build_macos_limits() {
   step "macos-limits: download the dependencies" cargo fetch --locked --target "$(rustc --print host-tuple)"

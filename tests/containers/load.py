@@ -1,0 +1,192 @@
+"""Continuous reads and writes through both services, and the checker of their staleness."""
+
+import bisect
+import http.client
+import itertools
+import json
+import random
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+from sandbox import CheckError, wait_until
+
+SERVICES = ("rust", "python")
+STALE_S_MAX = 1.0
+
+# A later write repairs a lost invalidation, and would hide it if it came within the limit. With
+# these figures, each item is written every 2.5 s, and each process reads it about twice a second.
+ITEMS = ("tea", "coffee", "cocoa", "milk", "juice")
+WRITE_EVERY_S = 1.0
+READERS = 2
+READ_EVERY_S = {"rust": 0.06, "python": 0.035}
+# Packets to a removed container get no answer.
+CONNECT_S_MAX = 3.0
+RESPONSE_S_MAX = 60.0
+
+
+@dataclass(frozen=True)
+class Operation:
+    """A successful request. Its times are monotonic."""
+
+    service: str
+    process: str
+    item: str
+    likes: int
+    began: float
+    ended: float
+    #: The database returned the value before the request began.
+    is_hit: bool = False
+
+
+@dataclass
+class History:
+    reads: list[Operation] = field(default_factory=list)
+    writes: list[Operation] = field(default_factory=list)
+    #: Requests that got no response.
+    unanswered: list[str] = field(default_factory=list)
+    #: Responses other than 200.
+    errors: list[str] = field(default_factory=list)
+
+
+class StatusError(CheckError):
+    """A service has responded with an error."""
+
+
+def staleness(
+    reads: Iterable[Operation], writes: Iterable[Operation]
+) -> list[tuple[float, Operation]]:
+    """Returns each read's time since the first acknowledgement of a newer value, or else 0."""
+    by_item = defaultdict(list)
+    for write in sorted(writes, key=lambda write: write.likes):
+        by_item[write.item].append(write)
+    result = []
+    for read in reads:
+        written = by_item[read.item]
+        newer = written[bisect.bisect(written, read.likes, key=lambda write: write.likes) :]
+        acknowledged = min((write.ended for write in newer), default=read.began)
+        result.append((max(0.0, read.began - acknowledged), read))
+    return result
+
+
+def hit_ratio(reads: Iterable[Operation], service: str) -> float:
+    hits = [read.is_hit for read in reads if read.service == service]
+    return sum(hits) / max(1, len(hits))
+
+
+def connect(address: str, within: float = CONNECT_S_MAX) -> http.client.HTTPConnection:
+    connection = http.client.HTTPConnection(address, 8000, timeout=within)
+    connection.connect()
+    connection.sock.settimeout(RESPONSE_S_MAX)
+    return connection
+
+
+def request(connection: http.client.HTTPConnection, method: str, path: str) -> Any:
+    """Returns the JSON response, and closes the connection."""
+    with closing(connection):
+        try:
+            connection.request(method, path, headers={"Connection": "close"})
+            response = connection.getresponse()
+            body = response.read()
+        except http.client.HTTPException as error:
+            raise ConnectionError(repr(error)) from error
+    if response.status != 200:
+        raise StatusError(f"{method} {path} on {connection.host}: {response.status} {body[:200]!r}")
+    return json.loads(body)
+
+
+def operate(
+    connection: http.client.HTTPConnection, service: str, method: str, item: str
+) -> Operation:
+    began, wall_clock = time.monotonic(), time.time()
+    reply = request(connection, method, f"/likes/{item}")
+    is_hit = reply["loaded_at"] < wall_clock
+    return Operation(
+        service, reply["process"], item, reply["likes"], began, time.monotonic(), is_hit
+    )
+
+
+class Load:
+    """Sends each request on a new connection, to a random one of `targets(service)`."""
+
+    def __init__(self, targets: Callable[[str], list[str]], connect_within: float) -> None:
+        self.history = History()
+        self._targets, self._connect_within = targets, connect_within
+        self._items = itertools.cycle(ITEMS)
+        self._stopped, self._hurried = threading.Event(), threading.Event()
+        for service in SERVICES:
+            for _ in range(READERS):
+                threading.Thread(target=self._read, args=[service], daemon=True).start()
+            threading.Thread(target=self._write, args=[service], daemon=True).start()
+
+    def stop(self) -> None:
+        self._stopped.set()
+
+    def take(self) -> History:
+        """Returns what has happened since the previous call."""
+        history, self.history = self.history, History()
+        return history
+
+    def wait_for(self, reads: int = 0, writes: int = 0) -> None:
+        """Waits until each service has completed that many further requests."""
+        history = self.history
+        wanted = [(history.reads, reads), (history.writes, writes)]
+        marks = [(done, len(done), count) for done, count in wanted]
+
+        def is_done() -> bool:
+            return all(
+                sum(operation.service == service for operation in done[mark:]) >= count
+                for done, mark, count in marks
+                for service in SERVICES
+            )
+
+        wait_until(f"{reads} reads and {writes} writes of each service", is_done, 90, every=0.05)
+
+    def measure_hits(self) -> dict[str, float]:
+        """Returns the hit ratios with one write for each 150 reads of a service.
+
+        Each write costs each process a miss, so six workers can reach 96 %. Counting requests
+        instead of seconds keeps that independent of the machine's speed.
+        """
+        with self._hurrying():
+            self.wait_for(reads=100)
+            mark = len(self.history.reads)
+            for service in SERVICES:
+                self._send(service, "POST", next(self._items))
+                self.wait_for(reads=150)
+            reads = self.history.reads[mark:]
+        return {service: hit_ratio(reads, service) for service in SERVICES}
+
+    @contextmanager
+    def _hurrying(self) -> Iterator[None]:
+        self._hurried.set()
+        try:
+            yield
+        finally:
+            self._hurried.clear()
+
+    def _read(self, service: str) -> None:
+        while not self._stopped.wait(0.005 if self._hurried.is_set() else READ_EVERY_S[service]):
+            self._send(service, "GET", random.choice(ITEMS))
+
+    def _write(self, service: str) -> None:
+        while not self._stopped.wait(WRITE_EVERY_S):
+            if not self._hurried.is_set():
+                self._send(service, "POST", next(self._items))
+
+    def _send(self, service: str, method: str, item: str) -> None:
+        if not (targets := self._targets(service)):
+            return
+        try:
+            connection = connect(random.choice(targets), self._connect_within)
+            operation = operate(connection, service, method, item)
+        except OSError as error:
+            self.history.unanswered.append(f"{method} on {service}: {error!r}")
+        except (StatusError, ValueError) as error:
+            self.history.errors.append(f"{service}: {error}")
+        else:
+            (self.history.reads if method == "GET" else self.history.writes).append(operation)

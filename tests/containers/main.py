@@ -1,0 +1,105 @@
+"""Runs one stage of the suite `containers` in a sandbox. scripts/test-containers.sh calls this."""
+
+import argparse
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import images
+import sandbox
+from compose import Compose
+from hosts import Ipv6, Multicast
+from kubernetes import Kubernetes
+from sandbox import CheckError, run
+from scenario import Platform, Scenario
+
+PLATFORMS: dict[str, Callable[[], Platform]] = {
+    "kubernetes": Kubernetes,
+    "compose": Compose,
+    "ipv6": Ipv6,
+    "multicast": Multicast,
+}
+ROOT = Path(__file__).resolve().parents[2]
+WORK = ROOT / "target/containers"
+
+
+def run_inside(stage: str, cold_starts: int) -> bool:
+    with sandbox.inside():
+        try:
+            if stage == "images":
+                images.build()
+            else:
+                Scenario(PLATFORMS[stage]()).run(cold_starts)
+        except (CheckError, OSError, subprocess.TimeoutExpired) as error:
+            print(f"FAILED {error}")
+            return False
+    return True
+
+
+def run_outside(stage: str) -> bool:
+    home, archives = WORK / stage, WORK / "archives" / image_inputs()
+    if stage == "images" and (archives / images.ARCHIVE.name).exists():
+        print("the images are up to date")
+        return True
+    if stage == "images":
+        shutil.rmtree(archives.parent, ignore_errors=True)
+    archives.mkdir(parents=True, exist_ok=True)
+    os.chown(archives, sandbox.HOST_ID, sandbox.HOST_ID)
+
+    shutil.rmtree(home, ignore_errors=True)
+    checkout = home / sandbox.CHECKOUT.name
+    for file in tracked("."):
+        (checkout / file).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / file, checkout / file, follow_symlinks=False)
+    run("chmod", "-R", "a+rX", home)
+    shared = {
+        sandbox.TOOLS: ROOT / "target/tools",
+        sandbox.ARTIFACTS: WORK / "artifacts",
+        images.ARCHIVE.parent: archives,
+    }
+    main = sandbox.CHECKOUT / "tests/containers/main.py"
+    has_passed = sandbox.enter(home, shared, [sys.executable, str(main), "--inside", *sys.argv[1:]])
+
+    # Only the logs are worth their space.
+    for path in home.iterdir():
+        if path.name != sandbox.LOGS.name:
+            run("rm", "-rf", "--one-file-system", path)
+    if not has_passed:
+        print(f"the logs are in {home / sandbox.LOGS.name}")
+    return has_passed
+
+
+def tracked(path: str) -> list[str]:
+    """Returns the checkout's files under a path, except those that Git ignores."""
+    listed = run("git", "-C", ROOT, "ls-files", "-z", "-co", "--exclude-standard", path)
+    return [file for file in listed.split("\0") if (ROOT / file).is_file()]
+
+
+def image_inputs() -> str:
+    """Returns a digest of the files that the images are built from."""
+    files = [ROOT / file for file in tracked("examples/containers")] + [Path(images.__file__)]
+    files += [WORK / "artifacts/weft", WORK / "artifacts/shop", *WORK.glob("artifacts/wheels/*")]
+    digest = hashlib.sha256()
+    for file in sorted(files):
+        digest.update(file.read_bytes())
+    return digest.hexdigest()[:16]
+
+
+def main() -> bool:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("stage", choices=["images", *PLATFORMS])
+    parser.add_argument("--cold-starts", type=int, required=True)
+    parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    os.umask(0o022)
+    if options.inside:
+        return run_inside(options.stage, options.cold_starts)
+    return run_outside(options.stage)
+
+
+if __name__ == "__main__":
+    sys.exit(0 if main() else 1)
