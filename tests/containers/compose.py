@@ -11,7 +11,7 @@ from pathlib import Path
 
 import images
 from images import COMPOSE
-from load import SERVICES, connect, request
+from load import SERVICES, Load, connect, request
 from sandbox import HOME, CheckError, attempt, follow_logs, run, wait_until
 from scenario import PROGRAMS, Platform
 
@@ -72,7 +72,7 @@ class Compose(Platform):
                 self._up("--no-deps", "--no-recreate", f"--scale={program}={len(old) + 1}", program)
                 self._remove([container])
 
-    def replace_all(self) -> None:
+    def replace_all(self, load: Load) -> None:
         self._up("--no-deps", "--force-recreate", *PROGRAMS)
 
     def replicas(self, service: str) -> list[str]:

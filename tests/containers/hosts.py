@@ -11,7 +11,7 @@ from abc import abstractmethod
 from dataclasses import dataclass
 
 import images
-from load import SERVICES, connect, request
+from load import SERVICES, Load, connect, request
 from sandbox import (
     ARTIFACTS,
     DEADLINE_S,
@@ -26,7 +26,7 @@ from sandbox import (
     wait_until,
     write,
 )
-from scenario import REPLICAS, Platform
+from scenario import PROGRAMS, REPLICAS, Platform
 
 USER = 999
 AS_USER = ("setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups")
@@ -82,9 +82,12 @@ class Hosts(Platform):
             self._add(list(programs))
             self._remove(list(old))
 
-    def replace_all(self) -> None:
-        """Unlike a cold start, the old processes leave while the new ones start."""
-        self._add([it.program for it in self.running], replacing=self.running)
+    def replace_all(self, load: Load) -> None:
+        """As when Kubernetes replaces pods, some start before the old ones end, and some after."""
+        old = self.running
+        self._add(list(PROGRAMS))
+        self._remove(old)
+        self._add([*SERVICES * (REPLICAS - 1)])
 
     def replicas(self, service: str) -> list[str]:
         return [replica.host.address for replica in self._of(service)]
@@ -120,13 +123,12 @@ class Hosts(Platform):
         is_ready = images.postgres_programs() / "pg_isready"
         wait_until("PostgreSQL", lambda: run(is_ready, "--host", self.gateway, "--username=shop"))
 
-    def _add(self, programs: list[str], replacing: list[Replica] | None = None) -> None:
+    def _add(self, programs: list[str]) -> None:
         numbers = itertools.islice(self._numbers, len(programs))
         hosts = [
             Host(f"{program}-{number}", f"{self._prefix}{number}", self.gateway)
             for program, number in zip(programs, numbers, strict=True)
         ]
-        self._terminate(replacing or [])
         added = []
         for program, host in zip(programs, hosts, strict=True):
             settings = ("env", f"--chdir={EXAMPLE}/python", *self._environment)
@@ -134,7 +136,6 @@ class Hosts(Platform):
             added.append(Replica(program, host, process))
         self.running = self.running + added
         self.announce()
-        self._reap(replacing or [])
         for replica in added:
             self._wait_for(replica)
 
@@ -147,15 +148,9 @@ class Hosts(Platform):
         wait_until(f"{replica.host.name} to be ready", is_ready, 60)
 
     def _remove(self, replicas: list[Replica]) -> None:
-        self._terminate(replicas)
-        self._reap(replicas)
-
-    def _terminate(self, replicas: list[Replica]) -> None:
         for replica in replicas:
             # `nsenter` does not forward signals.
             os.kill(children(replica.process.pid)[0], signal.SIGTERM)
-
-    def _reap(self, replicas: list[Replica]) -> None:
         for replica in replicas:
             if code := replica.process.wait(DEADLINE_S):
                 raise CheckError(f"{replica.host.name} exited with {code}")
@@ -170,11 +165,22 @@ class Ipv6(Hosts):
     def __init__(self) -> None:
         super().__init__("fd00:5ef7::", "WEFT_SEED=shop.internal")
         self._serials = itertools.count(1)
+        self._is_frozen = False
         self.announce()
         corefile = f"internal {{\n file {HOME}/zone {{\n reload 1s\n }}\n}}\n"
         daemon("coredns", "coredns", "-conf", write(HOME / "Corefile", corefile))
 
+    def replace_all(self, load: Load) -> None:
+        """DNS keeps the old addresses meanwhile, so the later hosts cannot find the earlier ones."""
+        self._is_frozen = True
+        super().replace_all(load)
+        load.wait_for(writes=8)
+        self._is_frozen = False
+        self.announce()
+
     def announce(self) -> None:
+        if self._is_frozen:
+            return
         records = [f"@ 5 IN SOA dns admin {next(self._serials)} 60 60 60 5"]
         records += [f"shop 5 IN AAAA {replica.host.address}" for replica in self.running]
         write(HOME / "zone.new", "\n".join([*records, ""])).rename(HOME / "zone")

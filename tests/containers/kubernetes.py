@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 import images
-from load import SERVICES
+from load import SERVICES, Load
 from sandbox import (
     EXAMPLE,
     HOME,
@@ -229,7 +229,10 @@ class Kubernetes(Platform):
         kubectl("rollout", "restart", "deployment", *programs)
         self._wait_for(*programs)
 
-    def replace_all(self) -> None:
+    def replace_all(self, load: Load) -> None:
+        """In the worst case, DNS has just cached the old addresses."""
+        self._restart_dns()
+        wait_until("the seed to resolve", lambda: resolves(SEED))
         kubectl("delete", "pods", MESH)
         self._wait_for(*PROGRAMS)
 

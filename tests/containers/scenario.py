@@ -57,7 +57,7 @@ class Platform(ABC):
         """Replaces the replicas of these programs, each after its successor is ready."""
 
     @abstractmethod
-    def replace_all(self) -> None:
+    def replace_all(self, load: Load) -> None:
         """Replaces the replicas of both services and the agent at once."""
 
     @abstractmethod
@@ -106,7 +106,7 @@ class Scenario:
             with self.step(f"scaling to {self.size}", is_seamless=True):
                 platform.scale(self.size)
         with self.step("replacing all at once"):
-            platform.replace_all()
+            platform.replace_all(self.load)
         self.load.stop()
         try:
             self.check_shutdown()
