@@ -171,7 +171,7 @@ class Ipv6(Hosts):
         daemon("coredns", "coredns", "-conf", write(HOME / "Corefile", corefile))
 
     def replace_all(self, load: Load) -> None:
-        """DNS keeps the old addresses meanwhile, so the later hosts cannot find the earlier ones."""
+        """DNS keeps the old addresses meanwhile, so the later hosts cannot find the others."""
         self._is_frozen = True
         super().replace_all(load)
         load.wait_for(writes=8)

@@ -7,10 +7,12 @@ import json
 import os
 import secrets
 import socket
+import ssl
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
+from urllib.request import Request, urlopen
 
 import images
 from load import SERVICES, Load
@@ -32,10 +34,13 @@ from scenario import PROGRAMS, Platform
 
 GATEWAY = "10.99.0.1"
 NODES = (1, 2, 3)
+SERVER = f"https://{GATEWAY}:6443"
+CERTIFICATE = HOME / "tls.crt"
+TOKEN = secrets.token_hex()
 KUBECONFIG = HOME / "kubeconfig"
 MANIFESTS = EXAMPLE / "kubernetes"
 SEED = "peers.shop.svc.cluster.local."
-MESH = "--selector=mesh=shop"
+MESH = "mesh=shop"
 
 # Answers, including empty ones, are cached for 30 s, as in a cluster that kubeadm sets up.
 COREFILE = f""".:53 {{
@@ -80,8 +85,14 @@ def kubectl(*arguments: object) -> str:
     return run("kubectl", *arguments)
 
 
-def get(*arguments: object) -> Any:
-    return json.loads(kubectl("get", "--output=json", *arguments))
+def get(resource: str, selector: str = "") -> Any:
+    """Asks the API server directly, because `kubectl` is too slow to poll."""
+    group = "apis/apps" if resource == "deployments" else "api"
+    url = f"{SERVER}/{group}/v1/namespaces/shop/{resource}?labelSelector={selector}"
+    request = Request(url, headers={"Authorization": f"Bearer {TOKEN}"})
+    context = ssl.create_default_context(cafile=CERTIFICATE)
+    with urlopen(request, timeout=60, context=context) as response:
+        return json.load(response)
 
 
 def is_ready(pod: Any) -> bool:
@@ -97,12 +108,12 @@ def resolves(name: str) -> bool:
 
 def start_control_plane() -> None:
     os.environ["KUBECONFIG"] = str(KUBECONFIG)
-    certificate, key, token = HOME / "tls.crt", HOME / "tls.key", secrets.token_hex()
+    key = HOME / "tls.key"
     shell(f"""openssl req -config /dev/null -x509 -newkey rsa:2048 -nodes -subj /CN=test \\
-                -keyout {key} -out {certificate} -addext subjectAltName=IP:{GATEWAY}
-              kubectl config set-cluster test --server=https://{GATEWAY}:6443 \\
-                --certificate-authority={certificate}
-              kubectl config set-credentials test --token={token}
+                -keyout {key} -out {CERTIFICATE} -addext subjectAltName=IP:{GATEWAY}
+              kubectl config set-cluster test --server={SERVER} \\
+                --certificate-authority={CERTIFICATE}
+              kubectl config set-credentials test --token={TOKEN}
               kubectl config set-context test --cluster=test --user=test --namespace=shop
               kubectl config use-context test""")
     daemon("etcd", "etcd", "--data-dir=/run/etcd")
@@ -117,9 +128,9 @@ def start_control_plane() -> None:
         f"--service-account-key-file={key}",
         f"--service-account-signing-key-file={key}",
         "--service-cluster-ip-range=10.96.0.0/16",
-        f"--tls-cert-file={certificate}",
+        f"--tls-cert-file={CERTIFICATE}",
         f"--tls-private-key-file={key}",
-        f"--token-auth-file={write(HOME / 'tokens.csv', f'{token},test,test,system:masters')}",
+        f"--token-auth-file={write(HOME / 'tokens.csv', f'{TOKEN},test,test,system:masters')}",
     )
     wait_until("the API server", lambda: kubectl("get", "--raw=/readyz"), every=1)
     options = (f"--kubeconfig={KUBECONFIG}", "--leader-elect=false", "--secure-port=0")
@@ -129,7 +140,7 @@ def start_control_plane() -> None:
         "kube-controller-manager",
         *options,
         "--flex-volume-plugin-dir=/run/flex",
-        f"--root-ca-file={certificate}",
+        f"--root-ca-file={CERTIFICATE}",
         f"--service-account-private-key-file={key}",
     )
 
@@ -211,7 +222,7 @@ class Kubernetes(Platform):
         if state == "no addresses" and resolves(SEED):
             raise CheckError(f"{SEED} resolves without pods")
         self._apply(MANIFESTS)
-        self._cluster_ips = {it: [get("service", it)["spec"]["clusterIP"]] for it in SERVICES}
+        self._cluster_ips = {it: [get(f"services/{it}")["spec"]["clusterIP"]] for it in SERVICES}
         self._wait_for(*PROGRAMS)
         if len(nodes := {pod["spec"]["nodeName"] for pod in get("pods", MESH)["items"]}) < 3:
             raise CheckError(f"the pods run only on {nodes}")
@@ -233,11 +244,11 @@ class Kubernetes(Platform):
         """In the worst case, DNS has just cached the old addresses."""
         self._restart_dns()
         wait_until("the seed to resolve", lambda: resolves(SEED))
-        kubectl("delete", "pods", MESH)
+        kubectl("delete", "pods", "--selector", MESH)
         self._wait_for(*PROGRAMS)
 
     def replicas(self, service: str) -> list[str]:
-        pods = get("pods", f"--selector=app={service}")["items"]
+        pods = get("pods", f"app={service}")["items"]
         return [pod["status"]["podIP"] for pod in pods if "podIP" in pod["status"]]
 
     def targets(self, service: str) -> list[str]:
@@ -270,14 +281,13 @@ class Kubernetes(Platform):
         """Waits until these have exactly their replicas, all of them current and ready."""
 
         def is_settled() -> bool:
-            items = get("deployments,pods")["items"]
-            pods = [it for it in items if it["kind"] == "Pod"]
+            items, pods = get("deployments")["items"], get("pods")["items"]
             for pod in pods:
                 if any(it["restartCount"] for it in pod["status"].get("containerStatuses", [])):
                     crashed.append(pod["metadata"]["name"])
                     return True
             for it in items:
-                if it["kind"] == "Deployment" and (name := it["metadata"]["name"]) in deployments:
+                if (name := it["metadata"]["name"]) in deployments:
                     own = [pod for pod in pods if pod["metadata"]["labels"]["app"] == name]
                     counts = {len(own), sum(map(is_ready, own)), it["spec"]["replicas"]}
                     counts.add(it["status"].get("updatedReplicas", 0))

@@ -146,18 +146,18 @@ class Load:
 
         wait_until(f"{reads} reads and {writes} writes of each service", is_done, 90, every=0.05)
 
-    def measure_hits(self) -> dict[str, float]:
-        """Returns the hit ratios with one write for each 150 reads of a service.
+    def measure_hits(self, processes: int) -> dict[str, float]:
+        """Returns the hit ratio of each service, which has at most that many processes.
 
-        Each write costs each process a miss, so six workers can reach 96 %. Counting requests
-        instead of seconds keeps that independent of the machine's speed.
+        Each write costs each process a miss. One write for every 25 of its reads therefore allows
+        96 %, whatever the machine's speed.
         """
         with self._hurrying():
-            self.wait_for(reads=100)
+            self.wait_for(reads=20 * processes)
             mark = len(self.history.reads)
             for service in SERVICES:
                 self._send(service, "POST", next(self._items))
-                self.wait_for(reads=150)
+                self.wait_for(reads=25 * processes)
             reads = self.history.reads[mark:]
         return {service: hit_ratio(reads, service) for service in SERVICES}
 

@@ -130,7 +130,7 @@ class Scenario:
             notes.append(f"met after {time.monotonic() - began:.0f} s")
             # Every item is written again, and stays so for longer than the limit.
             self.load.wait_for(writes=4)
-            ratios = self.load.measure_hits()
+            ratios = self.load.measure_hits(self.size * max(PROCESSES.values()))
             notes.append("then hits " + " and ".join(f"{it:.1%}" for it in ratios.values()))
             if min(ratios.values()) <= HIT_RATIO_MIN:
                 self.fail(f"{name}: the hit ratios are {ratios}")
