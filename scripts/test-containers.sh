@@ -12,8 +12,8 @@
 #
 #   --cold-starts=N   starts everything N times in each step, instead of 10
 #
-# Each step leaves its logs in target/containers/STEP/logs, where requests.log lists the writes and
-# stale reads. `scripts/test-full.sh containers` also installs the tools.
+# Each step leaves its logs in target/containers/STEP/logs, where requests.log lists the writes, and
+# the stale, slow and unanswered requests. `scripts/test-full.sh containers` installs the tools.
 #
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
 set -euo pipefail

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Any
 
 from sandbox import CheckError, wait_until
@@ -76,6 +77,12 @@ def staleness(
 def hit_ratio(reads: Iterable[Operation], service: str) -> float:
     hits = [read.is_hit for read in reads if read.service == service]
     return sum(hits) / max(1, len(hits))
+
+
+def clock(monotonic: float) -> str:
+    """Returns the time of day in UTC, as the services log it."""
+    at = datetime.fromtimestamp(monotonic + time.time() - time.monotonic(), UTC)
+    return at.time().isoformat("milliseconds")
 
 
 def connect(address: str, within: float = CONNECT_S_MAX) -> http.client.HTTPConnection:
@@ -181,11 +188,15 @@ class Load:
     def _send(self, service: str, method: str, item: str) -> None:
         if not (targets := self._targets(service)):
             return
+        connection = None
         try:
             connection = connect(random.choice(targets), self._connect_within)
             operation = operate(connection, service, method, item)
         except OSError as error:
-            self.history.unanswered.append(f"{method} on {service}: {error!r}")
+            action = method if connection else "connecting"
+            self.history.unanswered.append(
+                f"{clock(time.monotonic())} {service}: {action}: {error}"
+            )
         except (StatusError, ValueError) as error:
             self.history.errors.append(f"{service}: {error}")
         else:

@@ -16,6 +16,7 @@ from load import (
     History,
     Load,
     Operation,
+    clock,
     connect,
     hit_ratio,
     operate,
@@ -123,7 +124,7 @@ class Scenario:
     @contextmanager
     def step(self, name: str, is_seamless: bool = False) -> Iterator[list[str]]:
         """Checks the requests from the end of the previous step until the mesh has settled."""
-        began, notes = time.monotonic(), [time.strftime("at %H:%M:%S", time.gmtime())]
+        began, notes = time.monotonic(), [f"at {clock(time.monotonic())[:8]}"]
         try:
             yield notes
             wait_until("the peers to meet", self.have_met, MEET_S_MAX, every=0.5)
@@ -153,14 +154,15 @@ class Scenario:
 
     def check_requests(self, name: str, history: History, is_seamless: bool) -> None:
         ages = staleness(history.reads, self.total.writes)
-        offset = time.time() - time.monotonic()
+        notable = [(it, "write") for it in history.writes] + [
+            (it, f"read, {age:.3f} s stale") for age, it in ages if age or it.ended - it.began > 1
+        ]
+        lines = [
+            f"{clock(it.began)} +{it.ended - it.began:.3f} {it.process} {it.item}={it.likes} {kind}"
+            for it, kind in notable
+        ]
         with (LOGS / "requests.log").open("a") as log:
-            lines = [(it, "write") for it in history.writes]
-            lines += [(it, f"read, {age:.3f} s stale") for age, it in ages if age]
-            for it, kind in sorted(lines, key=lambda line: line[0].began):
-                at, took = it.began + offset, it.ended - it.began
-                clock = time.strftime("%H:%M:%S", time.gmtime(at)) + f"{at % 1:.3f}"[1:]
-                print(clock, f"+{took:.3f}", it.process, f"{it.item}={it.likes}", kind, file=log)
+            log.writelines(f"{line}\n" for line in sorted(lines + history.unanswered))
         if stale := [(age, read) for age, read in ages if age > STALE_S_MAX]:
             age, read = max(stale, key=lambda pair: pair[0])
             self.fail(f"{name}: {len(stale)} stale reads, up to {age:.2f} s on {read.process}")
