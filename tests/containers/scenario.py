@@ -82,11 +82,18 @@ class Platform(ABC):
         """Makes the logs of the current replicas outlast them."""
 
 
+def is_healthy(report: Any) -> bool:
+    if "status" in report:
+        return bool(report["status"] == "healthy")
+    # Python has no verdict, so every finding counts, except the one about the host's `rmem_max`.
+    findings = [it for it in report["findings"] if not it.startswith("the socket receive buffer")]
+    return report["caching"] and not findings
+
+
 class Scenario:
     def __init__(self, platform: Platform) -> None:
         self.platform = platform
-        # Without a load balancer, clients try replicas that have just been removed.
-        self.load = Load(platform.targets, 10.0 if platform.has_load_balancer else 0.5)
+        self.load = Load(platform.targets)
         self.total = History()
         self.failures: list[str] = []
         self.size = REPLICAS
@@ -209,7 +216,7 @@ class Scenario:
     def check_health(self, name: str) -> None:
         def is_clean() -> bool:
             for report in self.health():
-                if report["status"] != "healthy":
+                if not is_healthy(report):
                     raise CheckError(str(report))
             return bool(run(*self.platform.weft(), "doctor", "--strict"))
 

@@ -51,8 +51,7 @@ def like(item: str) -> tuple[int, float]:
 def health() -> dict[str, object]:
     status = weft.status()
     findings = [status.problem, *status.warnings] if status.problem else status.warnings
-    verdict = "degraded" if findings else "healthy"
-    return {"status": verdict, "findings": findings, "members": status.members}
+    return {"caching": not status.problem, "findings": findings, "members": status.members}
 
 
 def respond(method: str, path: str) -> tuple[HTTPStatus, dict[str, object]]:
