@@ -9,7 +9,7 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
@@ -25,8 +25,10 @@ ITEMS = ("tea", "coffee", "cocoa", "milk", "juice")
 WRITE_EVERY_S = 1.0
 READERS = 2
 READ_EVERY_S = {"rust": 0.06, "python": 0.035}
-# Packets to a removed container get no answer.
 CONNECT_S_MAX = 3.0
+# Packets to a removed replica get no answer, and a client that waits for one checks nothing.
+ATTEMPT_S_MAX = 0.5
+ATTEMPTS_MAX = 10
 RESPONSE_S_MAX = 60.0
 
 
@@ -120,9 +122,9 @@ def operate(
 class Load:
     """Sends each request on a new connection, to a random one of `targets(service)`."""
 
-    def __init__(self, targets: Callable[[str], list[str]], connect_within: float) -> None:
+    def __init__(self, targets: Callable[[str], list[str]]) -> None:
         self.history = History()
-        self._targets, self._connect_within = targets, connect_within
+        self._targets = targets
         self._items = itertools.cycle(ITEMS)
         self._stopped, self._hurried = threading.Event(), threading.Event()
         for service in SERVICES:
@@ -185,12 +187,20 @@ class Load:
             if not self._hurried.is_set():
                 self._send(service, "POST", next(self._items))
 
+    def _connect(self, service: str) -> http.client.HTTPConnection | None:
+        """Returns None if the service has no replica."""
+        for _ in range(ATTEMPTS_MAX):
+            if not (targets := self._targets(service)):
+                return None
+            with suppress(TimeoutError):
+                return connect(random.choice(targets), ATTEMPT_S_MAX)
+        raise TimeoutError(f"no answer to {ATTEMPTS_MAX} attempts")
+
     def _send(self, service: str, method: str, item: str) -> None:
-        if not (targets := self._targets(service)):
-            return
         connection = None
         try:
-            connection = connect(random.choice(targets), self._connect_within)
+            if not (connection := self._connect(service)):
+                return
             operation = operate(connection, service, method, item)
         except OSError as error:
             action = method if connection else "connecting"
