@@ -48,12 +48,12 @@ impl Deployment {
         }
         self.pods.insert(pod, (self.sim.cache(pod, "rows"), self.sim.now()));
         self.resolve(pod);
-        let pause = STEP * u32::try_from(self.rng.below(20)).unwrap();
+        let pause = STEP * u32::try_from(self.rng.below(20)).expect("a small number");
         self.run_for(pause);
     }
 
     fn remove_oldest(&mut self) {
-        let (pod, _) = self.pods.pop_first().unwrap();
+        let (pod, _) = self.pods.pop_first().expect("a pod");
         self.sim.leave(pod);
     }
 
@@ -70,7 +70,7 @@ impl Deployment {
             Seeds { has_fleet_name: addrs.len() > 1, addrs, unresolved, ..Seeds::default() };
         let now = self.sim.time_at(pod);
         self.sim.processes[pod.0].station.set_seeds(now, seeds, |seed| seed.contains(own));
-        self.pods.get_mut(&pod).unwrap().1 = self.sim.now();
+        self.pods.get_mut(&pod).expect("a running pod").1 = self.sim.now();
         self.sim.schedule_now(pod);
     }
 
