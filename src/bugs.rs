@@ -241,6 +241,20 @@ pub enum StalenessBug {
     JoinsHungLoads,
     /// A fetch takes a value that was not stored only from a load that it has started.
     RetriesForever,
+    /// Each dropped write of a key has its own schedule of invalidations.
+    RepeatsEachDrop,
+    /// The writes in doubt of all namespaces share one memory limit.
+    SharesOverflow,
+    /// A write that reports that nothing changed is treated as in doubt.
+    DoubtsRefusals,
+    /// A load is hedged after five seconds, however long successful ones have taken.
+    ForgetsSlowLoads,
+    /// Every overdue load is hedged.
+    HedgesEveryLoad,
+    /// A load within an open write of its key is cached and shared.
+    SharesUncommitted,
+    /// `begin_write` ignores `announce_writes`.
+    BeginsUnannounced,
 }
 
 thread_local! {
