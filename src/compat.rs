@@ -9,7 +9,7 @@
 
 use crate::cache::{Cache, Reservation, Written};
 use crate::mesh::{Mesh, MeshBuilder};
-use crate::publish::EntryOptions;
+use crate::publish::{Call as _, EntryOptions, Portion};
 pub use crate::replicated::{
     Replicated as Held, ReplicatedBuilder as HeldBuilder, ReplicatedError as HeldError,
     ReplicatedMaps as HeldMaps, ReplicatedMeta as HeldMeta, ReplicatedState as HeldState,
@@ -74,12 +74,12 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         options: &EntryOptions,
     ) -> Result<(), PublishError> {
         options.check()?;
-        into_result(self.begin_write(key).blocking()?.insert_with_options(value, options))
+        into_result(self.begin_write(key).block()?.insert_with_options(value, options))
     }
 
     #[deprecated(note = "racy with concurrent writers: use `begin_write(key).try_now()`")]
     pub fn try_insert(&self, key: impl AsRef<[u8]>, value: V) -> Result<(), PublishError> {
-        into_result(self.begin_write(key).try_now()?.insert(value))
+        into_result(self.begin_write(key).attempt(Portion::Whole)?.insert(value))
     }
 
     #[deprecated(note = "racy with concurrent writers: use `begin_write`, then `Mesh::token`")]

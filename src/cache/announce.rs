@@ -10,6 +10,7 @@ use weft_proto::wire::note::Priority;
 
 use super::Shared;
 use super::handle::Cache;
+use super::open_write::{Keys, OpenWrite};
 use crate::bugs::StalenessBug;
 use crate::log;
 use crate::ops::{AckError, Acked, Refusal};
@@ -57,19 +58,35 @@ impl Call for Publish<'_> {
     }
 }
 
-impl<V: Clone + Send + Sync + 'static> Shared<V> {
-    /// Announces a write with its `record`, which a local key lacks.
-    pub(super) async fn announce(
-        &self,
-        record: Option<Outgoing>,
-        at: &AnnouncedAt,
-    ) -> Result<(), AnnounceError> {
-        let repeats = self.repeats.as_ref().ok_or(AnnounceError::NeedsRepeat)?;
-        let Some(mut record) = record else { return Ok(()) };
-        at.0.store(self.registry.time().now().as_nanos(), Relaxed);
+impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
+    /// Starts an announcement, and returns its record unless the write is local.
+    fn announcement(&self) -> Option<Outgoing> {
+        let mut record = self.slot.as_ref().map(|_| self.record())?;
+        self.announced_at.0.store(self.shared.registry.time().now().as_nanos(), Relaxed);
         // This peer needs the repeat too, if the write hangs after its commit.
-        Invalidation::of_write(&record, |it| self.repeat_later(false, it));
+        Invalidation::of_write(&record, |it| self.shared.repeat_later(false, it));
         Arc::make_mut(record.note.get_or_insert_default()).urgent = true;
+        Some(record)
+    }
+
+    pub(super) async fn announce(&self) -> Result<(), AnnounceError> {
+        self.shared.repeats.as_ref().ok_or(AnnounceError::NeedsRepeat)?;
+        let Some(record) = self.announcement() else { return Ok(()) };
+        self.shared.announce(record).await
+    }
+
+    /// Announces the write without waiting for capacity or an acknowledgement.
+    #[cold]
+    pub(super) fn announce_now(&self) {
+        let Some(record) = self.announcement() else { return };
+        if let Err(error) = Publish(&self.shared.publisher, record).attempt(Portion::Whole) {
+            self.shared.count_unacknowledged(&error.into());
+        }
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Shared<V> {
+    async fn announce(&self, record: Outgoing) -> Result<(), AnnounceError> {
         let publish = Box::pin(Publishing::new(Publish(&self.publisher, record)));
         if StalenessBug::AnnouncesWithoutAck.is_injected() {
             return publish.await.or(Ok(()));
@@ -82,19 +99,24 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         // A peer that has never met another may be the first, or may be cut off from its seeds.
         let discovered = self.registry.discovered.load();
         if !is_alone || discovered.last_met_at.is_none() && !discovered.silent_seeds.is_empty() {
-            let failures = repeats.failed_announcements.fetch_add(1, Relaxed) + 1;
-            if failures.is_power_of_two() {
-                let (namespace, error) = (self.namespace.name.clone(), error.clone());
-                log::warn!(
-                    %namespace,
-                    %error,
-                    failures,
-                    "no peer acknowledged an announcement; if this process dies during such a \
-                     write, other caches may keep the old value"
-                );
-            }
+            self.count_unacknowledged(&error);
         }
         if is_alone { Ok(()) } else { Err(AnnounceError::Unacknowledged(error)) }
+    }
+
+    fn count_unacknowledged(&self, error: &AckError) {
+        let Some(repeats) = &self.repeats else { return };
+        let failures = repeats.failed_announcements.fetch_add(1, Relaxed) + 1;
+        if failures.is_power_of_two() {
+            let (namespace, error) = (self.namespace.name.clone(), error.clone());
+            log::warn!(
+                %namespace,
+                %error,
+                failures,
+                "no peer acknowledged an announcement; if this process dies during such a write, \
+                 other caches may keep the old value"
+            );
+        }
     }
 
     /// Counts a write that ends now, if its announcement has stopped protecting it.
@@ -113,6 +135,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Returns whether the cache has [`announce_writes`](crate::CacheBuilder::announce_writes).
     #[doc(hidden)]
+    #[inline]
     #[must_use]
     pub fn announces_writes(&self) -> bool {
         self.shared.config.announce_writes.is_some()

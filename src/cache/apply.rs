@@ -42,7 +42,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         }
     }
 
-    /// Returns the queue of repeats, unless there is none or no event loop to drain it.
+    /// Returns the queue of repeats, unless there is none or nothing will drain it.
     #[inline]
     pub(super) fn active_repeats(&self) -> Option<&Repeats> {
         self.repeats.as_deref().filter(|_| self.store.is_here() && !self.is_stopped())
@@ -60,7 +60,10 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
 
     /// Queues a clear in place of the repeats of the records that preceded this cache.
     pub(super) fn begin_repeating(&self) {
-        if !StalenessBug::NoInitialClear.is_injected()
+        if self.repeats.is_some() && !self.registry.mailbox().has_loop() {
+            // A standalone mesh has missed nothing.
+            self.observe_reads();
+        } else if !StalenessBug::NoInitialClear.is_injected()
             && let Some(due) = self.repeat_later(false, Invalidation::ALL)
         {
             self.registry.begin_repeating(due);

@@ -64,7 +64,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
                 %namespace,
                 "this cache uses tags, dependencies or leases, but also stores values that name \
                  none and may stay stale; if they need one, attach it in every load and write (in \
-                 Rust, `get_or_load_with` and `fill_with_options` can)"
+                 Rust, `read_through_with` and `fill_with_options` can)"
             );
         }
     }

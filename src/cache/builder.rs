@@ -339,7 +339,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     ///
     /// Hits cost the same, but each peer reloads a changed key once more, even if it wrote or was
     /// pushed the value. The cache is also emptied one delay after it is built, and whenever its
-    /// pending repeats exceed 4 MiB. [Local](Self::local) caches, standalone meshes and
+    /// pending repeats exceed 4 MiB. [Local](Self::local) caches and
     /// [warm restarts](crate::MeshBuilder::resume) refuse this setting.
     #[doc(alias("double_delete", "replica_lag"))]
     pub const fn repeat_after(mut self, delay: Duration) -> Self {
@@ -347,11 +347,14 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
-    /// Makes [`Cache::write_through`] and store-backed caches [announce](crate::Write::announce)
-    /// each write before they change the source. Requires [`repeat_after`](Self::repeat_after).
+    /// [Announces](crate::Write::announce) every write as it begins, so that other peers remove the
+    /// old value even if this process dies. Requires [`repeat_after`](Self::repeat_after), whose
+    /// delay must then span the whole write.
     ///
-    /// If no peer acknowledges an announcement, the write continues. That is logged, and counted in
-    /// `weft_announcements_failed_total`.
+    /// Beginning a write waits for one acknowledgement, except with `try_now`. If none arrives in a
+    /// second, the write continues. That is logged, and counted in
+    /// `weft_announcements_failed_total`. Other peers remove their copies even if the write is then
+    /// cancelled.
     pub const fn announce_writes(mut self) -> Self {
         self.config.announce_writes = Some(true);
         self
@@ -385,9 +388,11 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// a cache inherited through a fork. It is also the default
     /// [`hard_timeout`](crate::loading::LoadingBuilder::hard_timeout) of a loading cache.
     ///
-    /// Without a limit, a load that takes over five seconds may be hung, so one of its waiters
-    /// starts another and the first value is used. Further loads follow after 10, 20 and then every
-    /// 30 seconds. Set a limit if loads are normally that slow.
+    /// Without a limit, a load is overdue after five seconds. If a successful load of the cache has
+    /// taken longer, it is overdue after twice that time, until that load's key loads faster. One
+    /// waiter of an overdue load starts another, and the first value is used. A cache starts one
+    /// such load, and the next after 10, 20 and then every 30 seconds. Once one of them is fast, it
+    /// restarts all older overdue loads, and forgets its slowest load.
     pub const fn load_timeout(mut self, timeout: Duration) -> Self {
         self.config.load_timeout = Some(timeout);
         self

@@ -88,9 +88,6 @@ impl Config {
                 return Err(CacheError::RepeatAfter { delay });
             }
             _ if is_local => "a local cache, which receives no invalidations; remove `local`",
-            _ if !registry.mailbox().has_loop() => {
-                "a standalone mesh, which has no event loop; use `Mesh::builder`"
-            }
             _ if registry.resumption().is_requested() => {
                 "a warm restart, whose entries its first repeat would remove; remove `resume`"
             }

@@ -48,7 +48,7 @@ impl<T, E: From<PublishError> + From<Unconfirmed>> FlattenErr<T, E> for Result<T
     fn flatten_err(self) -> Result<T, E> {
         self.map_err(|error| match error {
             WriteError::Publish(error) => error.into(),
-            WriteError::Source(error) => error,
+            WriteError::Source(error) | WriteError::Unchanged(error) => error,
             WriteError::Unconfirmed(error) => error.into(),
         })
     }

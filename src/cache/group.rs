@@ -7,22 +7,25 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
-use weft_cache::{Change, EntryMeta, Held, Ticket};
+use weft_cache::{Change, EntryMeta, Held};
+use weft_proto::id::KeyHash;
 use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 use weft_proto::wire::note::Note;
-use weft_proto::wire::record::RecordKind;
 
-use super::announce::{AnnounceError, AnnouncedAt};
+use super::Shared;
+use super::announce::AnnounceError;
+use super::begin::Begin;
 use super::confirm::Unconfirmed;
 use super::handle::Cache;
-use super::tiering::Admitted;
-use super::write::{WriteSpans, Written, confirmed};
-use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing, WriteSlot};
+use super::open_write::{Keys, OpenWrite, confirmed};
+use super::write::Written;
+use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing};
 use crate::registry::{Invalidation, Listed, OwnedChangeGuard};
-use crate::trace;
 use crate::types::{GroupKey, PublishError, check_key};
 
 /// Checks that `keys` are distinct and within the limits of a group.
@@ -54,18 +57,15 @@ pub(super) fn check_group(keys: &[GroupKey]) -> Result<(), PublishError> {
 /// [`PublishError::GroupBytes`] or [`PublishError::KeyTwice`]. No write has begun in that case.
 #[must_use = "the write does not begin until you `.await` this or call `try_now` or `blocking`"]
 pub struct BeginGroupWrite<'a, V: Clone + Send + Sync + 'static, K> {
-    cache: &'a Cache<V>,
+    begin: Begin<'a, V, Group>,
     keys: Vec<K>,
-    timeout: Option<Duration>,
-    /// Kept between attempts, so that the guard and the strategy run once.
-    admitted: Option<Box<Admitted>>,
 }
 
 impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginGroupWrite<'_, V, K> {
     /// Limits how long the call waits for capacity in the publish queue, like
     /// [`BeginWrite::timeout`](crate::BeginWrite::timeout).
     pub const fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = Some(timeout);
+        self.begin.timeout = Some(timeout);
         self
     }
 
@@ -76,7 +76,11 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginGroupWrite<'_, V, K>
     /// Returns [`PublishError::Backpressure`] if the publish queue cannot take all keys. See
     /// [`BeginGroupWrite`] for the other errors.
     pub fn try_now(mut self) -> Result<GroupWrite<V>, PublishError> {
-        self.attempt(Portion::Whole)
+        let write = self.attempt(Portion::Whole)?;
+        if self.begin.announces() {
+            write.0.announce_now();
+        }
+        Ok(write)
     }
 
     /// Begins the write, blocking the thread while the publish queue is full.
@@ -87,7 +91,7 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginGroupWrite<'_, V, K>
     ///
     /// See [`BeginGroupWrite`].
     pub fn blocking(self) -> Result<GroupWrite<V>, PublishError> {
-        self.block()
+        if self.begin.announces() { pollster::block_on(self.into_future()) } else { self.block() }
     }
 }
 
@@ -95,46 +99,46 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginGroupWrite<
     type Done = GroupWrite<V>;
 
     fn attempt(&mut self, _portion: Portion) -> Result<GroupWrite<V>, PublishError> {
-        let shared = &self.cache.shared;
+        let (shared, begin) = (&self.begin.cache.shared, &mut self.begin);
         let keys = self.keys.iter().map(AsRef::as_ref);
         let keys: Vec<GroupKey> = keys.map(|key| (shared.hash(key), key.into())).collect();
         check_group(&keys)?;
         if !shared.store.is_here() {
             return Err(PublishError::Closed);
         }
-        if shared.tiering.is_active() && self.admitted.is_none() {
-            self.admitted = Some(shared.admit_group(&keys)?);
+        if shared.tiering.is_active() && begin.admitted.is_none() {
+            begin.admitted = Some(shared.admit_group(&keys)?);
         }
         let slot = shared.publisher.try_begin(keys.len())?;
-        let (mut annotation, admitted) = (trace::note(), self.admitted.take());
-        let spans = WriteSpans::start(&mut annotation, self.cache.namespace(), admitted.as_deref());
-        let (cache, ticket) = (self.cache.clone(), shared.store.begin_fill());
+        let ticket = shared.store.begin_fill();
         let kept = keys.iter().flat_map(|(hash, key)| shared.store.tags_to_keep(*hash, key));
         // Descending order puts leases first.
         let kept_tags = BTreeSet::from_iter(kept).into_iter().rev().collect();
-        let published = keys.iter().filter(|_| slot.is_some());
-        Ok(GroupWrite {
-            listed: published.map(|(hash, _)| shared.open_writes.add(*hash)).collect(),
-            cache,
-            keys,
-            ticket,
-            kept_tags,
-            slot,
-            is_open: true,
-            annotation,
-            admitted,
-            spans,
-            announced_at: AnnouncedAt::default(),
-        })
+        let listed = keys.iter().map(|(hash, _)| shared.open_writes.add(*hash, slot.is_none()));
+        let group = Group { listed: listed.collect(), keys };
+        Ok(GroupWrite(begin.open(group, slot, ticket, kept_tags)))
+    }
+
+    fn poll_attempt(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Self::Done, PublishError>> {
+        if !self.begin.announces() {
+            return Poll::Ready(self.attempt(Portion::Whole));
+        }
+        let begun = self.begin.announcing.is_none().then(|| self.attempt(Portion::Whole));
+        self.begin
+            .poll_announced(begun.transpose()?.map(|it| it.0), context)
+            .map(GroupWrite)
+            .map(Ok)
     }
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
-        self.cache.shared.publisher.wait_for_capacity()
+        self.begin.cache.shared.publisher.wait_for_capacity()
     }
 
     fn start_timer(&self) -> Option<oneshot::Receiver<()>> {
-        let registry = self.cache.registry();
-        Some(registry.mailbox().timer(&registry.time(), self.timeout?))
+        self.begin.start_timer()
     }
 }
 
@@ -159,27 +163,47 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginGroupWrite<'_, V, 
 
 /// An in-flight write of several keys that the source changes in one transaction.
 ///
-/// After the transaction commits, call [`insert`](Self::insert) with the new values. Dropping the
-/// write invalidates all of its keys on all peers, [now and later](crate::Write#dropping). Call
-/// [`cancel`](Self::cancel) if the source certainly did not change. None of these waits or returns
-/// an error.
+/// After the transaction commits, call [`insert`](Self::insert) with the new values, or
+/// [`invalidate`](Self::invalidate) without them. Dropping the write invalidates all of its keys on
+/// all peers, [now and later](crate::Write#dropping). Call [`cancel`](Self::cancel) if the source
+/// certainly did not change. None of these waits or returns an error.
 #[must_use = "dropping a write invalidates its keys; call `insert` or `cancel`"]
-pub struct GroupWrite<V: Clone + Send + Sync + 'static> {
-    cache: Cache<V>,
+pub struct GroupWrite<V: Clone + Send + Sync + 'static>(OpenWrite<V, Group>);
+
+struct Group {
     keys: Vec<GroupKey>,
-    ticket: Ticket,
-    /// The tags of all entries that the new values replace.
-    kept_tags: Box<[u32]>,
-    /// The reserved publish queue slots. `None` in a standalone mesh and for a local cache.
-    slot: Option<WriteSlot>,
-    listed: Vec<Listed>,
-    /// Whether the write has yet to be completed or cancelled.
-    is_open: bool,
-    annotation: Option<Arc<Note>>,
-    /// `None` if the cache has no tiers, strategy or guard.
-    admitted: Option<Box<Admitted>>,
-    spans: WriteSpans,
-    announced_at: AnnouncedAt,
+    listed: SmallVec<[Listed; 16]>,
+}
+
+impl Group {
+    fn hashes(&self) -> Vec<u64> {
+        self.keys.iter().map(|(hash, _)| hash.0).collect()
+    }
+}
+
+impl<V: Clone + Send + Sync + 'static> Keys<V> for Group {
+    fn listed(&self) -> impl Iterator<Item = (KeyHash, Listed)> {
+        self.keys.iter().map(|(hash, _)| *hash).zip(self.listed.iter().copied())
+    }
+
+    fn record(&self, shared: &Shared<V>) -> Outgoing {
+        shared.namespace.group_record(&self.keys, &shared.registry.key_requests)
+    }
+
+    fn scoped(&self, shared: &Shared<V>, annotation: Option<Arc<Note>>) -> Option<Arc<Note>> {
+        let keys = self.keys.iter().map(|(_, key)| &key[..]);
+        shared.registry.scopes.for_keys(shared.namespace.name.as_str(), keys, annotation)
+    }
+
+    fn remove(&self, shared: &Shared<V>) {
+        shared.store.remove_all(&self.hashes());
+    }
+
+    fn propagate(&self, shared: &Shared<V>) {
+        if shared.repeats.is_some() {
+            shared.repeat_later(false, Invalidation::Group(&self.hashes()));
+        }
+    }
 }
 
 impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
@@ -198,7 +222,7 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         values: impl IntoIterator<Item = Option<V>>,
         options: &EntryOptions,
     ) -> Written {
-        self.cache.shared.warn_if_immediate(self.admitted.as_deref());
+        self.0.shared.warn_if_immediate(self.0.admitted.as_deref());
         self.finish(values, options)
     }
 
@@ -207,20 +231,17 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         values: impl IntoIterator<Item = Option<V>>,
         options: &EntryOptions,
     ) -> Written {
-        let change_guard = OwnedChangeGuard::begin(&self.cache.shared);
-        let Self { cache, keys, ticket, .. } = &self;
-        let store = &cache.shared.store;
-        let mut values = values.into_iter();
+        let OpenWrite { shared, keys: Group { keys, .. }, ticket, kept_tags, .. } = &self.0;
+        let (store, mut values) = (&shared.store, values.into_iter());
         let next = |_: &GroupKey| values.next().flatten().map(|value| store.hold(value));
         let held: Vec<Option<Held<V>>> = keys.iter().map(next).collect();
-        if cache.shared.rejects_values() {
-            self.remove_keys();
-            let published = self.publish();
-            drop(change_guard);
+        if shared.rejects_values() {
+            let written = self.0.invalidate();
             // Drop the write first: the values' destructors must run last.
             drop(self);
-            return if published { Written::Clogged } else { Written::Unpublished };
+            return written;
         }
+        let _change_guard = OwnedChangeGuard::begin(shared);
         let changes = keys.iter().zip(held).map(|((hash, key), value)| {
             let value = value.map(Held::into_value);
             Change { hash: *hash, key, value }
@@ -229,10 +250,9 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
             |ticket, meta: EntryMeta<'_>| store.write_all(ticket, changes.collect(), meta);
         let hashes = keys.iter().map(|(hash, _)| *hash);
         let fenced = (*ticket, hashes.clone());
-        let stored = cache.shared.with_write_meta((options, &self.kept_tags), fenced, store_all);
-        let written =
-            Written::from(stored.inspect_err(|&error| cache.shared.trace_write(hashes, error)));
-        if self.publish() { written } else { Written::Unpublished }
+        let stored = shared.with_write_meta((options, kept_tags), fenced, store_all);
+        let written = Written::from(stored.inspect_err(|&error| shared.trace_write(hashes, error)));
+        if self.0.publish(None, None) { written } else { Written::Unpublished }
     }
 
     /// Like [`insert_with_options`](Self::insert_with_options), but returns a future that waits for
@@ -248,12 +268,11 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         values: I,
         options: &EntryOptions,
     ) -> impl Future<Output = Result<Written, Unconfirmed>> + Send + use<V, I> {
-        let admitted = self.admitted.as_ref().filter(|_| self.slot.is_some());
-        let confirmation = admitted.and_then(|write| {
-            let keys: Vec<&[u8]> = self.keys.iter().map(|(_, key)| &key[..]).collect();
-            self.cache.shared.confirmation(&write.plan, Some(&keys))
+        let confirmation = self.0.published_plan().and_then(|write| {
+            let keys: Vec<&[u8]> = self.0.keys.keys.iter().map(|(_, key)| &key[..]).collect();
+            self.0.shared.confirmation(&write.plan, Some(&keys))
         });
-        let span = self.spans.write();
+        let span = self.0.spans.write.clone();
         confirmed(self.finish(values, options), confirmation, span)
     }
 
@@ -264,76 +283,27 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
     ///
     /// Fails if the cache has no `repeat_after`, or if no peer acknowledges in time.
     pub async fn announce(&self) -> Result<(), AnnounceError> {
-        self.cache.shared.announce(Some(self.record()), &self.announced_at).await
+        self.0.announce().await
+    }
+
+    /// Ends the write without new values, and invalidates all keys on all peers, once. See
+    /// [`Write::invalidate`](crate::Write::invalidate).
+    pub fn invalidate(mut self) {
+        self.0.shared.warn_if_immediate(self.0.admitted.as_deref());
+        self.0.invalidate();
     }
 
     /// Ends the write without invalidating anything.
     ///
     /// Call this only if the source has not changed and will not. If in doubt, drop the write.
     pub fn cancel(mut self) {
-        self.is_open = false;
-    }
-
-    fn remove_keys(&self) {
-        self.cache.shared.store.remove_all(&self.hashes());
-    }
-
-    fn hashes(&self) -> Vec<u64> {
-        self.keys.iter().map(|(hash, _)| hash.0).collect()
-    }
-
-    /// Returns the record that invalidates all keys.
-    fn record(&self) -> Outgoing {
-        let (shared, keys) = (&self.cache.shared, self.keys.iter().map(|(_, key)| &key[..]));
-        let annotation = self.annotation.clone();
-        let note = shared.registry.scopes.for_keys(self.cache.namespace(), keys, annotation);
-        Outgoing {
-            note,
-            ..shared.namespace.group_record(&self.keys, &shared.registry.key_requests)
-        }
-    }
-
-    /// Publishes the change, which must already have been applied locally.
-    ///
-    /// If that fails, removes all keys and returns `false`, because the cache would not receive
-    /// later invalidations either.
-    fn publish(&mut self) -> bool {
-        self.is_open = false;
-        let shared = &self.cache.shared;
-        if let Some(admitted) = &self.admitted {
-            self.keys.iter().for_each(|(hash, _)| shared.count_write(admitted, *hash, None));
-        }
-        if shared.repeats.is_some() {
-            shared.repeat_later(false, Invalidation::Group(&self.hashes()));
-            shared.count_if_late(&self.announced_at);
-        }
-        let Some(slot) = self.slot.take() else { return true };
-        self.spans.publish =
-            trace::publishing(&mut self.annotation, self.cache.namespace(), RecordKind::Key);
-        let published = slot.push(self.record());
-        if !published {
-            self.remove_keys();
-        }
-        published
-    }
-}
-
-impl<V: Clone + Send + Sync + 'static> Drop for GroupWrite<V> {
-    fn drop(&mut self) {
-        if self.is_open {
-            let shared = &self.cache.shared;
-            shared.registry.doubt(self.record(), self.slot.as_ref().map(|_| &shared.publisher));
-            let _change_guard = OwnedChangeGuard::begin(shared);
-            self.remove_keys();
-            self.publish();
-        }
-        self.listed.iter().for_each(|it| self.cache.shared.open_writes.remove(it));
+        self.0.cancel();
     }
 }
 
 impl<V: Clone + Send + Sync + 'static> fmt::Debug for GroupWrite<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GroupWrite").field("keys", &self.keys.len()).finish_non_exhaustive()
+        f.debug_struct("GroupWrite").field("keys", &self.0.keys.keys.len()).finish_non_exhaustive()
     }
 }
 
@@ -385,11 +355,6 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> BeginGroupWrite<'_, V, K> {
-        BeginGroupWrite {
-            cache: self,
-            keys: keys.into_iter().collect(),
-            timeout: None,
-            admitted: None,
-        }
+        BeginGroupWrite { begin: Begin::new(self), keys: keys.into_iter().collect() }
     }
 }

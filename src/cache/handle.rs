@@ -91,7 +91,7 @@ use crate::types::{Figure, Rules};
 /// | Task | Methods |
 /// | --- | --- |
 /// | Read cached values | [`get`](Self::get), [`with`](Self::with), [`get_many`](Self::get_many), [`scan`](Self::scan) |
-/// | Load on a miss | [`read_through`](Self::read_through), [`get_or_load`](Self::get_or_load), [`get_or_load_with`](Self::get_or_load_with), [`get_or_load_stale`](Self::get_or_load_stale) |
+/// | Load on a miss | [`read_through`](Self::read_through), [`read_through_with`](Self::read_through_with) |
 /// | Store a value read from the source | [`reserve`](Self::reserve), [`reserve_any`](Self::reserve_any) |
 /// | Change the source and the cache | [`write_through`](Self::write_through), [`begin_write`](Self::begin_write), [`begin_write_all`](Self::begin_write_all) |
 /// | Remove entries on all peers | [`invalidate`](Self::invalidate), [`invalidate_tag`](Self::invalidate_tag), [`invalidate_prefix`](Self::invalidate_prefix), [`invalidate_all`](Self::invalidate_all) |

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use weft_cache::flight::{
-    Arrival, Brought, Caller, Flights, HEDGE_AFTER, LoadFailure, Loads, Outcome, Stall,
+    Arrival, Brought, Caller, Flights, HEDGE_AFTER, HedgeLimit, LoadFailure, Loads, Outcome, Stall,
 };
 use weft_cache::{EntryMeta, Store, Ticket, Usage};
 use weft_proto::id::KeyHash;
@@ -27,7 +27,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// (single-flight). Loads affect only the local cache and are never published.
     ///
     /// A value that replaces a stale one keeps its tags, dependencies and lease, but the loader
-    /// cannot attach any. For such keys, use [`get_or_load_with`](Self::get_or_load_with).
+    /// cannot attach any. For such keys, use [`read_through_with`](Self::read_through_with).
     ///
     /// # Examples
     ///
@@ -48,7 +48,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// cancelled, the newest waiter starts again with its own loader. If loads can take longer than
     /// any caller waits, use [`get_or_load`](Self::get_or_load).
     ///
-    /// A load that hangs delays other callers for five seconds. See
+    /// A load that hangs normally delays other callers for five seconds. See
     /// [`load_timeout`](super::CacheBuilder::load_timeout).
     ///
     /// # What is cached
@@ -59,6 +59,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///   whose result could be too stale for it.
     /// - A value that alone exceeds the cache's maximum weight is returned but not stored.
     /// - Errors are not cached. The next caller starts a new load.
+    /// - A load [within a write](crate::Write#loads-during-a-write) of its key answers only its own
+    ///   caller.
     ///
     /// Callers whose loaders have different error types do not share a load.
     ///
@@ -93,6 +95,52 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let trace = LoadTrace::current(self.namespace());
         // Boxing keeps the future of a hit small.
         self.result(Box::pin(caller.load_borrowed(move || trace.run(load))).await)
+    }
+
+    /// Like [`read_through`](Self::read_through), but lets the loader control how its value is
+    /// cached.
+    ///
+    /// The loader receives a [`Load`] and returns an [`Answer`], which can set a time to live and
+    /// tags, decline to store the value, or confirm that the previous one is still valid.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # struct Db; impl Db { async fn team_of(&self, _: &str) -> std::io::Result<Option<String>> { Ok(None) } }
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (mesh, db, id) = (weft::Mesh::standalone("shop").start().await?, Db, "ann");
+    /// use weft::{Answer, EntryOptions};
+    /// let teams = mesh.cache::<Option<String>>("teams")?;
+    /// let load = |_| async {
+    ///     let Some(team) = db.team_of(id).await? else { return Ok(Answer::not_stored(None)) };
+    ///     let options = EntryOptions::new().tag(&team);
+    ///     std::io::Result::Ok(Answer::with_options(Some(team), options))
+    /// };
+    /// assert_eq!(teams.read_through_with(id, load).await?, None);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`LoadError`] if the key is too long, or if the loader fails, panics or times out.
+    pub async fn read_through_with<K, F, L, E>(&self, key: K, loader: F) -> Result<V, LoadError<E>>
+    where
+        K: AsRef<[u8]>,
+        F: FnOnce(Load<V>) -> L,
+        L: Future<Output = Result<Answer<V>, E>>,
+        E: Send + Sync + 'static,
+    {
+        let key = key.as_ref();
+        let shared = &self.shared;
+        shared.begin_read(key)?;
+        let hash = shared.hash(key);
+        if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
+            return Ok(found);
+        }
+        let caller = self.miss(hash, key).await;
+        let trace = LoadTrace::current(self.namespace());
+        let load = move || trace.run(move || shared.answer((hash, key), loader));
+        self.result(Box::pin(caller.load_borrowed(load)).await)
     }
 
     /// Like [`read_through`](Self::read_through), but the load can outlive the caller that started
@@ -140,7 +188,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         &'a self,
         hash: KeyHash,
         key: &'a [u8],
-    ) -> Caller<'a, Shared<V>, E> {
+    ) -> Caller<'a, Shared<V>, E, V> {
         let never = StalenessBug::JoinsHungLoads.is_injected().then_some(Duration::MAX);
         let caller =
             Caller::new(&self.shared, hash, key, self.shared.config.load_timeout.or(never));
@@ -179,28 +227,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// Like [`get_or_load`](Self::get_or_load), but lets the loader control how its value is
-    /// cached.
-    ///
-    /// The loader receives a [`Load`] and returns an [`Answer`], which can set a time to live and
-    /// tags, skip caching, or confirm that the previous value is still valid.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # async fn fetch(_: &str) -> Result<(String, u64), std::io::Error> { Ok(("<h1>Hello</h1>".to_owned(), 60)) }
-    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
-    /// # let pages = mesh.cache::<String>("pages")?;
-    /// use weft::{Answer, Load};
-    /// let load = async |load: Load<String>| {
-    ///     let (page, max_age) = fetch(&load.text()).await?;
-    ///     Ok::<_, std::io::Error>(Answer::from(page).ttl(Duration::from_secs(max_age)))
-    /// };
-    /// assert_eq!(pages.get_or_load_with("/", load).await?, "<h1>Hello</h1>");
-    /// # Ok(()) }
-    /// ```
+    /// Like [`read_through_with`](Self::read_through_with), but the load can outlive its caller, as
+    /// that of [`get_or_load`](Self::get_or_load) does.
     ///
     /// # Errors
     ///
@@ -221,11 +249,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         }
         let caller = self.miss(hash, key).await;
         let (owned_key, owner): (Box<[u8]>, _) = (key.into(), Arc::clone(shared));
-        // Look up the stale value only after the load has begun, so that the fence covers it.
-        let load = move || {
-            let kept = owner.store.tags_to_keep(hash, &owned_key);
-            loader(load_request(&owner, hash, &owned_key)).map_ok(|it| it.into_load_result(kept))
-        };
+        let load = move || owner.answer((hash, &owned_key), loader);
         let trace = LoadTrace::current(self.namespace());
         self.result(Box::pin(caller.load(move || trace.run(load))).await)
     }
@@ -371,6 +395,7 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
             _ => ticket,
         };
         let value = value.clone();
+        self.open_writes.note_fill(hash);
         let store = |ticket, meta: EntryMeta<'_>| self.store.fill(ticket, hash, key, value, meta);
         // A rejected fill is not an error: the waiting callers still receive the value.
         let stored = match mode {
@@ -405,8 +430,20 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         }
     }
 
+    fn is_private(&self, hash: KeyHash) -> bool {
+        self.open_writes.begin_load(hash) && !StalenessBug::SharesUncommitted.is_injected()
+    }
+
+    fn lacks(limit: HedgeLimit) -> bool {
+        match limit {
+            HedgeLimit::Patience => StalenessBug::ForgetsSlowLoads.is_injected(),
+            _ => StalenessBug::HedgesEveryLoad.is_injected(),
+        }
+    }
+
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.registry.sleep(duration)
+        let has_timeout = self.config.load_timeout.is_some();
+        if has_timeout { self.registry.timeout(duration) } else { self.registry.sleep(duration) }
     }
 
     fn report(&self, stall: Stall) {
@@ -415,8 +452,8 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
                 &"their callers are cancelled first; check the source, or use `get_or_load`",
             ),
             _ => self.note_stall(&format_args!(
-                "they take over {} s and are started again; check the source, or set \
-                 `load_timeout` if that is normal",
+                "they take over {} s, and longer than earlier ones; check the source, or set \
+                 `load_timeout` to end them",
                 HEDGE_AFTER.as_secs()
             )),
         }
@@ -424,6 +461,21 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
+    /// Calls a loader that returns an [`Answer`]. The load must have begun, so that the fence covers
+    /// the stale value.
+    fn answer<F, L, E>(
+        &self,
+        (hash, key): (KeyHash, &[u8]),
+        loader: F,
+    ) -> impl Future<Output = Result<Brought<V, FillMode>, E>> + use<V, F, L, E>
+    where
+        F: FnOnce(Load<V>) -> L,
+        L: Future<Output = Result<Answer<V>, E>>,
+    {
+        let kept = self.store.tags_to_keep(hash, key);
+        loader(load_request(self, hash, key)).map_ok(|it| it.into_load_result(kept))
+    }
+
     /// Counts a load that did not finish. If that keeps happening, it becomes a finding.
     pub(crate) fn note_stall(&self, cause: &dyn fmt::Display) {
         self.registry.note_refusal(&format!("loads of the cache {}", self.namespace.name), cause);

@@ -19,12 +19,13 @@
 //!
 //! | Task | If you need to | Use |
 //! | --- | --- | --- |
-//! | Load | Set tags or a time to live in the loader | [`Cache::get_or_load_with`] |
+//! | Load | Set tags or a time to live in the loader | [`Cache::read_through_with`] |
 //! | | Finish a load that outlasts its caller | [`Cache::get_or_load`] |
 //! | | Serve the old value during a reload | [`Cache::get_or_load_stale`] |
 //! | | Have batches, early refresh or one load per fleet | [`loading`](crate::loading) |
 //! | | Load in synchronous code | [`Cache::reserve`] |
 //! | Write | Report a change without its new value | [`Write::invalidate`], [`invalidation`](crate::invalidation) |
+//! | | Report a failure that changed nothing | [`Write::cancel`], [`Cache::write_through_or_cancel`] |
 //! | | Survive lagging replicas and killed writers | [`CacheBuilder::repeat_after`] |
 //! | | Finish without `await`, in a tier that does not wait | [`Write::insert`] |
 //! | | Change several keys together | [`GroupWrite`], [`Transaction`] |
@@ -40,6 +41,7 @@ mod answer;
 mod apply;
 mod attachments;
 mod audit;
+mod begin;
 mod builder;
 mod config;
 mod confirm;
@@ -52,6 +54,7 @@ mod group;
 mod handle;
 mod key_text;
 mod load;
+mod open_write;
 mod policies;
 mod push;
 mod read_your_writes;

@@ -1,4 +1,5 @@
-//! Counts and traces the reads of caches that ask for it, without slowing down the others.
+//! Counts and traces the reads of caches that ask for it, without slowing down the others. In a
+//! standalone mesh, reads also apply the repeats that are due.
 //!
 //! Every read already compares its key's length with a limit. A cache that observes reads lowers
 //! that limit to zero, which diverts all of its reads to the branch for over-long keys.
@@ -33,6 +34,9 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     #[cold]
     fn observe(&self, key: &[u8]) -> Result<(), KeyTooLong> {
         check_key(key)?;
+        if self.repeats.is_some() {
+            self.registry.repeat_without_loop();
+        }
         if let Some(usage) = self.tiering.usage.get() {
             usage.record_read(self.hash(key));
         }

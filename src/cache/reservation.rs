@@ -4,48 +4,16 @@
 use std::fmt;
 
 use smallvec::SmallVec;
-use weft_cache::{EntryMeta, Store, Ticket};
+use weft_cache::flight::Loads as _;
+use weft_cache::{EntryMeta, Ticket};
 use weft_proto::id::KeyHash;
 
 use super::counted::OperationHandle;
 use crate::publish::EntryOptions;
 use crate::types::check_key;
 
-/// The longest key that is stored without allocating. Most keys are shorter.
-const INLINE_KEY_BYTES: usize = 40;
-
-/// A key and the fence ticket taken when its load or write began.
-pub(super) struct FencedKey<V: Clone + Send + Sync + 'static> {
-    pub(super) shared: OperationHandle<V>,
-    pub(super) key: SmallVec<[u8; INLINE_KEY_BYTES]>,
-    pub(super) hash: KeyHash,
-    pub(super) ticket: Ticket,
-    /// The tags of the entry that the new value replaces.
-    pub(super) kept_tags: Box<[u32]>,
-}
-
-impl<V: Clone + Send + Sync + 'static> FencedKey<V> {
-    /// Takes a fence ticket for `key`, which must be within the length limit, and calls `prefetch`
-    /// with its hash.
-    ///
-    /// The key is read last. If it is not in the CPU cache, that miss and the prefetches then
-    /// overlap with the caller's next accesses.
-    #[inline]
-    pub(super) fn new(
-        shared: OperationHandle<V>,
-        key: &[u8],
-        prefetch: impl FnOnce(&Store<V>, KeyHash),
-    ) -> Self {
-        let (ticket, hash) = (shared.store.begin_fill(), shared.hash(key));
-        prefetch(&shared.store, hash);
-        let kept_tags = shared.store.tags_to_keep(hash, key);
-        Self { shared, key: SmallVec::from_slice(key), hash, ticket, kept_tags }
-    }
-
-    pub(super) fn is_overtaken(&self) -> bool {
-        self.shared.store.overtaken(self.hash, &self.key, self.ticket)
-    }
-}
+/// A key that needs no allocation if it is as short as most.
+pub(super) type InlineKey = SmallVec<[u8; 40]>;
 
 /// A permit to cache a value that you read from the source yourself.
 ///
@@ -69,7 +37,12 @@ impl<V: Clone + Send + Sync + 'static> FencedKey<V> {
 /// ```
 #[must_use = "a reservation stores nothing until you call `fill`"]
 pub struct Reservation<V: Clone + Send + Sync + 'static> {
-    fenced: FencedKey<V>,
+    shared: OperationHandle<V>,
+    key: InlineKey,
+    hash: KeyHash,
+    ticket: Ticket,
+    /// The tags of the entry that the new value replaces.
+    kept_tags: Box<[u32]>,
     /// `false` if the key exceeds the length limit, in which case it is not retained.
     is_key_valid: bool,
 }
@@ -79,20 +52,24 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     pub(super) fn new(shared: OperationHandle<V>, key: &[u8]) -> Self {
         let is_key_valid = check_key(key).is_ok();
         let key = if is_key_valid { key } else { &[] };
-        Self { fenced: FencedKey::new(shared, key, Store::prefetch_fill), is_key_valid }
+        let (ticket, hash) = (shared.store.begin_fill(), shared.hash(key));
+        shared.store.prefetch_fill(hash);
+        let kept_tags = shared.store.tags_to_keep(hash, key);
+        // The key is copied last, so that a CPU cache miss on it overlaps with the prefetches.
+        Self { shared, key: InlineKey::from_slice(key), hash, ticket, kept_tags, is_key_valid }
     }
 
     /// Makes hits on the value count as federation hits.
     pub(crate) const fn mark_from_other_region(&mut self) {
-        self.fenced.ticket = self.fenced.ticket.for_other_region();
+        self.ticket = self.ticket.for_other_region();
     }
 
     /// Stores the value in the local cache, and returns whether it was stored.
     ///
     /// Returns `false` if the key was invalidated after the reservation, the key is longer than
     /// [64 KiB](weft_proto::limits::KEY_BYTES_MAX), the value alone exceeds the cache's maximum
-    /// weight, the cache's [drop backlog](crate::Cache#dropping-values) is full, or the peer has
-    /// left the mesh.
+    /// weight, the cache's [drop backlog](crate::Cache#dropping-values) is full, the peer has
+    /// left the mesh, or the value may come from an [open write](crate::Write#loads-during-a-write).
     pub fn fill(self, value: V) -> bool {
         self.finish(value, None)
     }
@@ -106,13 +83,14 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     }
 
     fn finish(self, value: V, options: Option<&EntryOptions>) -> bool {
-        let FencedKey { shared, key, hash, ticket, kept_tags } = &self.fenced;
-        if !self.is_key_valid || shared.rejects_values() {
+        let Self { shared, key, hash, ticket, kept_tags, .. } = &self;
+        if !self.is_key_valid || shared.rejects_values() || shared.is_private(*hash) {
             // Drop the reservation first: the value's destructor must run last.
             let _value = shared.store.hold(value);
             drop(self);
             return false;
         }
+        shared.open_writes.note_fill(*hash);
         let store =
             |ticket, meta: EntryMeta<'_>| shared.store.fill(ticket, *hash, key, value, meta);
         let stored = shared.with_load_meta((options, kept_tags), (*ticket, *hash), store);
@@ -125,7 +103,7 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     /// A fill can still be rejected after this returns `false`.
     #[must_use]
     pub fn is_overtaken(&self) -> bool {
-        !self.is_key_valid || self.fenced.is_overtaken()
+        !self.is_key_valid || self.shared.store.overtaken(self.hash, &self.key, self.ticket)
     }
 }
 
@@ -161,7 +139,7 @@ impl<V: Clone + Send + Sync + 'static> Reservations<V> {
     /// Returns a reservation for `key` that dates from when `self` was created.
     pub fn of(&self, key: impl AsRef<[u8]>) -> Reservation<V> {
         let mut reservation = Reservation::new(self.shared.clone(), key.as_ref());
-        reservation.fenced.ticket = self.ticket;
+        reservation.ticket = self.ticket;
         reservation
     }
 }
@@ -175,7 +153,7 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for Reservations<V> {
 impl<V: Clone + Send + Sync + 'static> fmt::Debug for Reservation<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reservation")
-            .field("hash", &self.fenced.hash)
+            .field("hash", &self.hash)
             .field("overtaken", &self.is_overtaken())
             .finish_non_exhaustive()
     }

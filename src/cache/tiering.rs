@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use weft_cache::sync::contain;
 use weft_proto::id::KeyHash;
+use weft_proto::wire::note::Priority;
 
 use super::Shared;
 use super::confirm::{Confirmation, RegionWait, RegionWaiter, confirmation};
@@ -178,7 +179,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
                 plan.quorum = stricter(plan.quorum, group.plan.quorum);
                 plan.region_quorum = stricter(plan.region_quorum, group.plan.region_quorum);
             }
-            group.plan = plan;
+            group.plan = plan.priority(Priority::Normal);
         }
         Ok(group)
     }

@@ -12,22 +12,25 @@
 use std::fmt;
 use std::iter::once;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use weft_cache::{EntryMeta, NotStored, Store, TAGS_MAX};
+use weft_cache::{EntryMeta, NotStored, TAGS_MAX};
+use weft_proto::id::KeyHash;
 use weft_proto::limits::TAG_BYTES_MAX;
-use weft_proto::wire::note::{Note, Priority};
+use weft_proto::wire::note::Note;
 use weft_proto::wire::record::RecordKind;
 
-use super::announce::{AnnounceError, AnnouncedAt};
-use super::confirm::{Confirmation, Unconfirmed};
+use super::Shared;
+use super::announce::AnnounceError;
+use super::begin::Begin;
+use super::confirm::Unconfirmed;
 use super::handle::Cache;
-use super::reservation::FencedKey;
-use super::tiering::Admitted;
+use super::open_write::{Keys, OpenWrite, confirmed};
+use super::reservation::InlineKey;
 use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing, WriteSlot};
 use crate::registry::{AnyCache as _, Invalidation, Listed, OwnedChangeGuard};
-use crate::trace::{self, Span};
 use crate::types::{PublishError, Tier, check_key, check_reason};
 
 /// A request to begin a write, returned by [`Cache::begin_write`].
@@ -41,6 +44,9 @@ use crate::types::{PublishError, Tier, check_key, check_reason};
 /// | [`.try_now()`](Self::try_now) | Fails with [`PublishError::Backpressure`]. |
 /// | [`.blocking()`](Self::blocking) | Blocks the thread. For synchronous code. |
 ///
+/// With [`announce_writes`](crate::CacheBuilder::announce_writes), all three announce the write, and
+/// all but `try_now` wait for the acknowledgement.
+///
 /// # Errors
 ///
 /// All three can fail with [`PublishError::KeyTooLong`], [`PublishError::ReasonTooLong`],
@@ -48,25 +54,17 @@ use crate::types::{PublishError, Tier, check_key, check_reason};
 /// [`PublishError::Closed`]. No write has begun in that case.
 #[must_use = "the write does not begin until you `.await` this or call `try_now` or `blocking`"]
 pub struct BeginWrite<'a, V: Clone + Send + Sync + 'static, K> {
-    cache: &'a Cache<V>,
+    begin: Begin<'a, V, OneKey>,
     key: K,
-    annotation: Option<Arc<Note>>,
-    timeout: Option<Duration>,
-    /// Kept between attempts, so that the guard and the strategy run once.
-    admitted: Option<Box<Admitted>>,
 }
 
-impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> {
-    pub(super) fn new(cache: &'a Cache<V>, key: K) -> Self {
-        Self { cache, key, annotation: trace::note(), timeout: None, admitted: None }
-    }
-
+impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'_, V, K> {
     /// Attaches a reason of at most 128 bytes, which watchers on all peers can read.
     ///
     /// See [`Invalidate::reason`](crate::Invalidate::reason).
     pub fn reason(mut self, reason: impl AsRef<str>) -> Self {
         if !reason.as_ref().is_empty() {
-            let annotation = Arc::make_mut(self.annotation.get_or_insert_default());
+            let annotation = Arc::make_mut(self.begin.annotation.get_or_insert_default());
             annotation.reason = Some(reason.as_ref().into());
         }
         self
@@ -77,7 +75,7 @@ impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> 
     /// On expiry it fails with [`PublishError::Backpressure`], and no write has begun. See
     /// [`Invalidate::timeout`](crate::Invalidate::timeout).
     pub const fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = Some(timeout);
+        self.begin.timeout = Some(timeout);
         self
     }
 
@@ -89,7 +87,10 @@ impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> 
     /// the other errors.
     #[inline]
     pub fn try_now(mut self) -> Result<Write<V>, PublishError> {
-        self.attempt(Portion::Whole)
+        if !self.begin.announces() {
+            return self.attempt(Portion::Whole);
+        }
+        self.attempt(Portion::Whole).inspect(|write| write.0.announce_now())
     }
 
     /// Begins the write, blocking the thread while the publish queue is full.
@@ -100,7 +101,7 @@ impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> 
     ///
     /// See [`BeginWrite`].
     pub fn blocking(self) -> Result<Write<V>, PublishError> {
-        self.block()
+        if self.begin.announces() { pollster::block_on(self.into_future()) } else { self.block() }
     }
 }
 
@@ -109,40 +110,40 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginWrite<'_, V
 
     #[inline]
     fn attempt(&mut self, _portion: Portion) -> Result<Write<V>, PublishError> {
-        let key = self.key.as_ref();
+        let (begin, key) = (&mut self.begin, self.key.as_ref());
         check_key(key)?;
-        check_reason(self.annotation.as_deref())?;
-        let Cache { shared, handles } = self.cache;
+        check_reason(begin.annotation.as_deref())?;
+        let shared = &begin.cache.shared;
         if !shared.store.is_here() {
             return Err(PublishError::Closed);
         }
-        if shared.tiering.is_active() && self.admitted.is_none() {
-            self.admitted = Some(shared.admit(key, shared.pushes.is_some())?);
+        if shared.tiering.is_active() && begin.admitted.is_none() {
+            begin.admitted = Some(shared.admit(key, shared.pushes.is_some())?);
         }
         let slot = if shared.is_local_key(key) { None } else { shared.publisher.try_begin(1)? };
-        let (mut annotation, admitted) = (self.annotation.take(), self.admitted.take());
-        let spans = WriteSpans::start(&mut annotation, self.cache.namespace(), admitted.as_deref());
-        let fenced = FencedKey::new(handles.for_operation(), key, Store::prefetch_write);
-        Ok(Write {
-            listed: slot.as_ref().map(|_| shared.open_writes.add(fenced.hash)),
-            fenced,
-            slot,
-            is_open: true,
-            cascade: false,
-            annotation,
-            admitted,
-            spans,
-            announced_at: AnnouncedAt::default(),
-        })
+        let (ticket, hash) = (shared.store.begin_fill(), shared.hash(key));
+        shared.store.prefetch_write(hash);
+        let kept_tags = shared.store.tags_to_keep(hash, key);
+        let listed = shared.open_writes.add(hash, slot.is_none());
+        let keys = OneKey { key: InlineKey::from_slice(key), hash, listed, cascade: false };
+        Ok(Write(begin.open(keys, slot, ticket, kept_tags)))
+    }
+
+    #[inline]
+    fn poll_attempt(&mut self, context: &mut Context<'_>) -> Poll<Result<Write<V>, PublishError>> {
+        if !self.begin.announces() {
+            return Poll::Ready(self.attempt(Portion::Whole));
+        }
+        let begun = self.begin.announcing.is_none().then(|| self.attempt(Portion::Whole));
+        self.begin.poll_announced(begun.transpose()?.map(|it| it.0), context).map(Write).map(Ok)
     }
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
-        self.cache.shared.publisher.wait_for_capacity()
+        self.begin.cache.shared.publisher.wait_for_capacity()
     }
 
     fn start_timer(&self) -> Option<oneshot::Receiver<()>> {
-        let registry = self.cache.registry();
-        Some(registry.mailbox().timer(&registry.time(), self.timeout?))
+        self.begin.start_timer()
     }
 }
 
@@ -174,67 +175,63 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
 ///
 /// After an error, a panic or a cancelled future, the source may have changed, or may still commit.
 /// Dropping the guard therefore invalidates the key on all peers at once, and seven more times over
-/// 36 seconds. That covers a commit within 30 seconds of the drop. If the peer leaves earlier, it
-/// invalidates the key a last time and logs a warning.
+/// 36 seconds. That covers a commit within 30 seconds of the drop. Further drops of the key share
+/// those invalidations. If the peer leaves earlier, it invalidates the key a last time and logs a
+/// warning.
+///
+/// # Loads during a write
+///
+/// A load on the write's own connection can read a row that is then rolled back. While the write is
+/// open, a load of its key is therefore neither cached nor shared if it runs in the tokio task that
+/// began the write, or on its thread outside of a task. The same applies to the key's first load in
+/// any task. Other loads work as usual, and `cancel` removes their value, so a transaction that
+/// reads through the cache should stay in the task that began its write.
 #[must_use = "dropping a write invalidates its key; call `insert` or `cancel`"]
-pub struct Write<V: Clone + Send + Sync + 'static> {
-    fenced: FencedKey<V>,
-    /// The reserved publish queue slot. `None` if the write is not published, as in a standalone
-    /// mesh.
-    slot: Option<WriteSlot>,
-    listed: Option<Listed>,
-    /// Whether the write has yet to be completed or cancelled.
-    is_open: bool,
+pub struct Write<V: Clone + Send + Sync + 'static>(OpenWrite<V, OneKey>);
+
+struct OneKey {
+    key: InlineKey,
+    hash: KeyHash,
+    listed: Listed,
     /// Whether the entries that depend on the key are invalidated too.
     cascade: bool,
-    annotation: Option<Arc<Note>>,
-    /// `None` if the cache has no tiers, strategy or guard.
-    admitted: Option<Box<Admitted>>,
-    spans: WriteSpans,
-    announced_at: AnnouncedAt,
 }
 
-/// The spans of a write. They end when it is dropped, so an exporter cannot delay its record.
-pub(super) struct WriteSpans {
-    pub(super) publish: Span,
-    write: Span,
-}
-
-impl WriteSpans {
+impl<V: Clone + Send + Sync + 'static> Keys<V> for OneKey {
     #[inline]
-    pub(super) fn start(
-        annotation: &mut Option<Arc<Note>>,
-        namespace: &str,
-        admitted: Option<&Admitted>,
-    ) -> Self {
-        let write = Span::write(annotation, namespace);
-        if let Some(Admitted { plan, .. }) = admitted {
-            write.set("weft.tier", &plan.tier);
-            write.set("weft.tier_reason", &plan.reason);
-        }
-        Self { publish: Span::NONE, write }
+    fn listed(&self) -> impl Iterator<Item = (KeyHash, Listed)> {
+        once((self.hash, self.listed))
     }
 
-    /// Returns the span that must last until the write is confirmed.
-    pub(super) fn write(&self) -> Span {
-        self.write.clone()
-    }
-}
-
-/// Waits for the `confirmation` of a write that has ended, if it needs one.
-pub(super) async fn confirmed(
-    written: Written,
-    confirmation: Option<Confirmation>,
-    span: Span,
-) -> Result<Written, Unconfirmed> {
-    let result = match confirmation {
-        None => Ok(()),
-        Some(_) if written == Written::Unpublished => {
-            Err(Unconfirmed::because(PublishError::Closed))
+    #[inline]
+    fn record(&self, shared: &Shared<V>) -> Outgoing {
+        let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
+        Outgoing {
+            kind,
+            ..shared.namespace.record(self.hash, &self.key, &shared.registry.key_requests)
         }
-        Some(confirmation) => confirmation.await,
-    };
-    result.map(|()| written).inspect_err(|error| span.fail(error))
+    }
+
+    #[inline]
+    fn scoped(&self, shared: &Shared<V>, annotation: Option<Arc<Note>>) -> Option<Arc<Note>> {
+        let key = (!self.cascade).then_some(&self.key[..]);
+        shared.registry.scopes.for_one(shared.namespace.name.as_str(), key, annotation)
+    }
+
+    fn remove(&self, shared: &Shared<V>) {
+        shared.store.remove(self.hash);
+    }
+
+    #[inline]
+    fn propagate(&self, shared: &Shared<V>) {
+        if self.cascade {
+            shared.note_cascade();
+            shared.store.remove_dependents(self.hash, shared.publisher.dependents(self.hash));
+            shared.repeat_later(false, Invalidation::Cascade(self.hash));
+        } else {
+            shared.repeat_later(false, Invalidation::Keys(&[self.hash.0]));
+        }
+    }
 }
 
 /// The outcome of a [`Write`] or a [`GroupWrite`](crate::GroupWrite).
@@ -316,35 +313,32 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     ///
     /// The write is also overtaken if one of its tags was invalidated after it began.
     pub fn insert_with_options(self, value: V, options: &EntryOptions) -> Written {
-        self.fenced.shared.warn_if_immediate(self.admitted.as_deref());
+        self.0.shared.warn_if_immediate(self.0.admitted.as_deref());
         self.finish(value, options)
     }
 
     #[inline]
     fn finish(mut self, value: V, options: &EntryOptions) -> Written {
-        let change_guard = OwnedChangeGuard::begin(&self.fenced.shared);
-        let FencedKey { shared, key, hash, ticket, kept_tags } = &self.fenced;
-        if shared.rejects_values() {
+        if self.0.shared.rejects_values() {
             // Drop the write first: the value's destructor must run last.
-            let _value = shared.store.hold(value);
-            shared.store.remove(*hash);
-            let is_stopped = shared.is_stopped();
-            let published = self.publish(None, None) && !is_stopped;
-            drop(change_guard);
+            let _value = self.0.shared.store.hold(value);
+            let written = self.0.invalidate();
             drop(self);
-            return if published { Written::Clogged } else { Written::Unpublished };
+            return written;
         }
+        let _change_guard = OwnedChangeGuard::begin(&self.0.shared);
+        let OpenWrite { shared, keys, ticket, kept_tags, slot, admitted, .. } = &self.0;
+        let (OneKey { key, hash, cascade, .. }, admitted) = (keys, admitted.as_deref());
         if let Some(pushes) = &shared.pushes {
             shared.record_writer(*hash, pushes.version(&value), None);
         }
-        let has_capacity = self.slot.as_ref().is_some_and(WriteSlot::accepts_text);
-        let admitted = self.admitted.as_deref();
+        let has_capacity = || slot.as_ref().is_some_and(WriteSlot::accepts_text);
         // A lazy write is still encoded if its size decides the tier of the next one.
         let encodes =
             admitted.is_none_or(|write| write.plan.tier != Tier::Lazy || write.is_counted);
-        let can_push = has_capacity && encodes && !self.cascade && options.are_default();
+        let can_push = || has_capacity() && encodes && !cascade && options.are_default();
         let mut value_bytes = None;
-        let (push, value) = match shared.pushes.as_ref().filter(|_| can_push) {
+        let (push, value) = match shared.pushes.as_ref().filter(|_| can_push()) {
             Some(pushes) => {
                 // Wrap the value so that it is dropped safely if the codec panics.
                 let value = shared.store.hold(value);
@@ -361,8 +355,8 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         let stored = shared.with_write_meta((options, kept_tags), (*ticket, once(*hash)), store);
         let written =
             Written::from(stored.inspect_err(|&error| shared.trace_write([*hash], error)));
-        let push = push.filter(|_| written == Written::Stored);
-        if self.publish(push, value_bytes) { written } else { Written::Unpublished }
+        let push = push.filter(|_| written == Written::Stored).map(|payload| (*hash, payload));
+        if self.0.publish(push, value_bytes) { written } else { Written::Unpublished }
     }
 
     /// Like [`insert_with_options`](Self::insert_with_options), but returns a future that waits for
@@ -378,12 +372,11 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         value: V,
         options: &EntryOptions,
     ) -> impl Future<Output = Result<Written, Unconfirmed>> + Send + use<V> {
-        let FencedKey { shared, key, .. } = &self.fenced;
-        let admitted = self.admitted.as_ref().filter(|_| self.slot.is_some());
-        let keys = [&key[..]];
-        let keys = (!self.cascade).then_some(&keys[..]);
-        let confirmation = admitted.and_then(|write| shared.confirmation(&write.plan, keys));
-        let span = self.spans.write();
+        let confirmation = self.0.published_plan().and_then(|write| {
+            let OneKey { key, cascade, .. } = &self.0.keys;
+            self.0.shared.confirmation(&write.plan, (!cascade).then_some(&[key]))
+        });
+        let span = self.0.spans.write.clone();
         confirmed(self.finish(value, options), confirmation, span)
     }
 
@@ -401,27 +394,32 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
 
     /// Also invalidates the entries that depend on this key, on all peers, when the write ends.
     ///
-    /// See [`Invalidate::cascade`](crate::Invalidate::cascade).
-    pub const fn cascade(mut self) -> Self {
-        self.cascade = true;
+    /// See [`Invalidate::cascade`](crate::Invalidate::cascade). With
+    /// [`announce_writes`](crate::CacheBuilder::announce_writes), this announces the cascade, but
+    /// only [`announce`](Self::announce) waits until a peer has it.
+    pub fn cascade(mut self) -> Self {
+        self.0.keys.cascade = true;
+        if self.0.shared.config.announce_writes.is_some() {
+            self.0.announce_now();
+        }
         self
     }
 
     /// Tells other peers that the source is about to change, so that they remove the old value
     /// even if this process dies. Requires [`repeat_after`](crate::CacheBuilder::repeat_after).
     ///
-    /// Call this just before the commit, and after [`cascade`](Self::cascade). It publishes the
-    /// write's invalidation, which peers repeat after their delay, and waits until one of them has
-    /// it. If no other member is known, it succeeds at once. End the write as usual afterwards.
+    /// [`announce_writes`](crate::CacheBuilder::announce_writes) does this as a write begins. Call
+    /// it yourself, just before the commit and after [`cascade`](Self::cascade), if the transaction
+    /// is long or must not commit unprotected. It publishes the write's invalidation, which peers
+    /// repeat after their delay, and waits until one of them has it. If no other member is known,
+    /// it succeeds at once. End the write as usual afterwards.
     ///
     /// # Errors
     ///
     /// Fails if all other members are down, if the publish queue stays full for a second, or if no
     /// acknowledgement arrives in another second. The caller decides whether to commit anyway.
     pub async fn announce(&self) -> Result<(), AnnounceError> {
-        let record =
-            self.slot.as_ref().map(|_| self.scoped(self.record(), self.annotation.clone()));
-        self.fenced.shared.announce(record, &self.announced_at).await
+        self.0.announce().await
     }
 
     /// Ends the write without a new value, and invalidates the key on all peers.
@@ -430,38 +428,16 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// it invalidates only once. It never waits, even in the [immediate](Tier::Immediate) tier.
     #[doc(alias("remove", "delete"))]
     pub fn invalidate(mut self) {
-        self.fenced.shared.warn_if_immediate(self.admitted.as_deref());
-        self.remove();
-    }
-
-    fn remove(&mut self) {
-        let _change_guard = OwnedChangeGuard::begin(&self.fenced.shared);
-        self.fenced.shared.store.remove(self.fenced.hash);
-        self.publish(None, None);
-    }
-
-    /// Returns the record that invalidates the key.
-    #[inline]
-    fn record(&self) -> Outgoing {
-        let FencedKey { shared, key, hash, .. } = &self.fenced;
-        let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
-        Outgoing { kind, ..shared.namespace.record(*hash, key, &shared.registry.key_requests) }
-    }
-
-    /// Adds an annotation to `record`, with the regions that receive it.
-    #[inline]
-    fn scoped(&self, record: Outgoing, annotation: Option<Arc<Note>>) -> Outgoing {
-        let FencedKey { shared, key, .. } = &self.fenced;
-        let key = (!self.cascade).then_some(&key[..]);
-        let note = shared.registry.scopes.for_one(record.namespace.as_str(), key, annotation);
-        Outgoing { note, ..record }
+        self.0.shared.warn_if_immediate(self.0.admitted.as_deref());
+        self.0.invalidate();
     }
 
     /// Ends the write without invalidating anything.
     ///
-    /// Call this only if the source has not changed and will not. If in doubt, drop the write.
+    /// Call this only if the source has not changed and will not, as after a rollback or a refused
+    /// connection. If in doubt, drop the write.
     pub fn cancel(mut self) {
-        self.is_open = false;
+        self.0.cancel();
     }
 
     /// Returns `true` if the write has been [overtaken](Written::Overtaken), so that
@@ -470,70 +446,14 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// A write can still be overtaken after this returns `false`.
     #[must_use]
     pub fn is_overtaken(&self) -> bool {
-        self.fenced.is_overtaken()
-    }
-
-    /// Publishes the change, which must already have been applied locally. `push` is the payload
-    /// that carries the new value, if any, and `value_bytes` the size of that value if it is known.
-    ///
-    /// If publishing fails, removes the key and returns `false`, because the cache would not
-    /// receive later invalidations either.
-    fn publish(&mut self, push: Option<Vec<u8>>, value_bytes: Option<usize>) -> bool {
-        self.is_open = false;
-        let FencedKey { shared, hash, .. } = &self.fenced;
-        if self.cascade {
-            shared.note_cascade();
-            shared.store.remove_dependents(*hash, shared.publisher.dependents(*hash));
-            shared.repeat_later(false, Invalidation::Cascade(*hash));
-        } else {
-            shared.repeat_later(false, Invalidation::Keys(&[hash.0]));
-        }
-        shared.count_if_late(&self.announced_at);
-        let mut priority = Priority::Normal;
-        if let Some(admitted) = &self.admitted {
-            shared.count_write(admitted, *hash, value_bytes);
-            priority = admitted.plan.priority;
-        }
-        let Some(slot) = self.slot.take() else { return true };
-        let record = match push {
-            Some(payload) => shared.namespace.push_record(*hash, payload),
-            None => self.record(),
-        };
-        let namespace = shared.namespace.name.as_str();
-        self.spans.publish = trace::publishing(&mut self.annotation, namespace, record.kind);
-        let annotation = self.annotation.take();
-        let mut record = self.scoped(record, annotation);
-        if priority == Priority::High
-            && let Ok(Some(mut slots)) = shared.publisher.try_reserve(1, priority)
-        {
-            Arc::make_mut(record.note.get_or_insert_default()).priority = priority;
-            slots.push(record);
-            return true;
-        }
-        let published = slot.push(record);
-        if !published {
-            shared.store.remove(*hash);
-        }
-        published
-    }
-}
-
-impl<V: Clone + Send + Sync + 'static> Drop for Write<V> {
-    fn drop(&mut self) {
-        if self.is_open {
-            let shared = &self.fenced.shared;
-            let record = self.scoped(self.record(), self.annotation.clone());
-            shared.registry.doubt(record, self.slot.as_ref().map(|_| &shared.publisher));
-            self.remove();
-        }
-        self.listed.iter().for_each(|it| self.fenced.shared.open_writes.remove(it));
+        self.0.shared.store.overtaken(self.0.keys.hash, &self.0.keys.key, self.0.ticket)
     }
 }
 
 impl<V: Clone + Send + Sync + 'static> fmt::Debug for Write<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Write")
-            .field("hash", &self.fenced.hash)
+            .field("hash", &self.0.keys.hash)
             .field("overtaken", &self.is_overtaken())
             .finish_non_exhaustive()
     }
@@ -579,6 +499,6 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     #[doc(alias("insert", "put", "set"))]
     #[inline]
     pub fn begin_write<K: AsRef<[u8]>>(&self, key: K) -> BeginWrite<'_, V, K> {
-        BeginWrite::new(self, key)
+        BeginWrite { begin: Begin::new(self), key }
     }
 }

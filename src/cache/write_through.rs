@@ -5,6 +5,7 @@ use weft_cache::Usage;
 
 use super::confirm::Unconfirmed;
 use super::handle::Cache;
+use crate::bugs::StalenessBug;
 use crate::types::PublishError;
 #[cfg(doc)]
 use crate::{Tier, Write};
@@ -23,6 +24,10 @@ pub enum WriteError<E> {
     /// The source and the cache were updated, but an immediate write was not confirmed in time.
     #[error(transparent)]
     Unconfirmed(Unconfirmed),
+    /// Updating the source failed and changed nothing, so all copies were kept. Only
+    /// [`Cache::write_through_or_cancel`] returns this.
+    #[error("failed to write to the source, which is unchanged")]
+    Unchanged(#[source] E),
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
@@ -31,6 +36,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// This is shorthand for [`begin_write`](Self::begin_write), `change` and [`Write::commit`],
     /// so it waits for other peers if the key's tier is [`Tier::Immediate`]. If `change` fails or
     /// panics, or this future is dropped while it runs, the write is [dropped](Write#dropping).
+    /// [`write_through_or_cancel`](Self::write_through_or_cancel) avoids that cost where it can.
     ///
     /// # Examples
     ///
@@ -55,14 +61,56 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         F: FnOnce() -> L,
         L: Future<Output = Result<V, E>>,
     {
+        self.write_through_or_cancel(key, change, |_| false).await
+    }
+
+    /// Like [`write_through`](Self::write_through), but [cancels](Write::cancel) the write if
+    /// `is_unchanged` says that an error proves that the source did not change.
+    ///
+    /// Cached copies then survive an outage of the source. A refused connection or a violated
+    /// constraint is such a proof, but a timeout or a lost connection is not.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::io::{Error, ErrorKind};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let users = weft::Mesh::standalone("shop").start().await?.cache::<&str>("users")?;
+    /// # let save = async || Err(Error::from(ErrorKind::ConnectionRefused));
+    /// users.reserve("ann").fill("Ann");
+    /// let is_refused = |error: &Error| error.kind() == ErrorKind::ConnectionRefused;
+    /// assert!(users.write_through_or_cancel("ann", save, is_refused).await.is_err());
+    /// assert_eq!(users.get("ann"), Some("Ann"));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of `write_through`, and [`WriteError::Unchanged`] if the write was cancelled.
+    pub async fn write_through_or_cancel<K, F, L, E>(
+        &self,
+        key: K,
+        change: F,
+        is_unchanged: impl FnOnce(&E) -> bool,
+    ) -> Result<V, WriteError<E>>
+    where
+        K: AsRef<[u8]>,
+        F: FnOnce() -> L,
+        L: Future<Output = Result<V, E>>,
+    {
         // This write cannot name tags, even in a cache whose other writes do.
         self.shared.store.note_usage(Usage::WritesOmit);
         let write = self.begin_write(key).await?;
-        if self.announces_writes() {
-            // A failure is counted and logged. Boxing keeps this future small for other caches.
-            let _ = Box::pin(write.announce()).await;
-        }
-        let value = change().await.map_err(WriteError::Source)?;
+        let value = match change().await {
+            Ok(value) => value,
+            Err(error) => {
+                if !is_unchanged(&error) || StalenessBug::DoubtsRefusals.is_injected() {
+                    return Err(WriteError::Source(error));
+                }
+                write.cancel();
+                return Err(WriteError::Unchanged(error));
+            }
+        };
         // Wrap the value so that, if `clone` panics, the write ends before the value is dropped.
         let value = self.shared.store.hold(value);
         let committed = write.commit_value(value.value().clone());

@@ -356,7 +356,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         let (loading, load) = (Arc::clone(&self.loading), Load::new(key, None));
         let load =
             move || async move { loading.loader.load(load).await.map(|answer| answer.value) };
-        let value = flight::load(shared, hash, key, load).await?;
+        let value = flight::alone((Arc::as_ptr(shared).addr(), hash), load).await?;
         Ok(Loaded { value, stale: None })
     }
 

@@ -501,6 +501,7 @@ impl Mesh {
             held: self.replicated_metrics(),
             regions: self.inner.registry.region_traffic().clone().into_iter().collect(),
             housekeeping_late: self.inner.registry.housekeeping_delay(),
+            writes_in_doubt: self.inner.registry.writes_in_doubt() as u64,
             drop_panics: Registry::drop_panics(),
             log_events_lost: log::lost_events(),
             acks,

@@ -31,6 +31,12 @@ pub trait Call: Sized {
     /// [`PublishError::Backpressure`] if it has none. The call can be retried.
     fn attempt(&mut self, portion: Portion) -> Result<Self::Done, PublishError>;
 
+    /// Like [`attempt`](Self::attempt), for a call that may then have more to wait for.
+    #[inline]
+    fn poll_attempt(&mut self, _: &mut Context<'_>) -> Poll<Result<Self::Done, PublishError>> {
+        Poll::Ready(self.attempt(Portion::Some))
+    }
+
     /// Returns a future that completes when capacity may be free, or `None` without a queue.
     fn wait_for_capacity(&self) -> Option<CapacityWait>;
 
@@ -56,7 +62,8 @@ pub trait Call: Sized {
 /// A future that waits for capacity in the publish queue and then performs a call.
 ///
 /// It works on any executor. If it is dropped unfinished, an [`Invalidate`](crate::Invalidate)
-/// or a [lease revocation](crate::Lease::revoke) still takes effect, and any other call has none.
+/// or a [lease revocation](crate::Lease::revoke) still takes effect. Any other call has none,
+/// except that a write may have been [announced](crate::CacheBuilder::announce_writes).
 #[must_use = "await this future to get the result of the call"]
 pub struct Publishing<C> {
     call: C,
@@ -80,9 +87,9 @@ impl<C: Call> Future for Publishing<C> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { call, notified, timer } = &mut *self;
         loop {
-            match call.attempt(Portion::Some) {
-                Err(PublishError::Backpressure) => {}
-                done => return Poll::Ready(done),
+            match call.poll_attempt(cx) {
+                Poll::Ready(Err(PublishError::Backpressure)) => {}
+                polled => return polled,
             }
             match notified {
                 Some(future) => {

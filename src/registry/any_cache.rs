@@ -32,7 +32,7 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
     fn note_cascade(&self);
     /// Returns the pending repeats, if the cache has `repeat_after`.
     fn repeats(&self) -> Option<&Repeats>;
-    /// Returns the writes in flight that will be published.
+    /// Returns the writes in flight.
     fn open_writes(&self) -> &OpenWrites;
     /// See `Store::freeze`. Only the event loop may call this.
     fn freeze(&self) -> Frozen<'_>;

@@ -4,44 +4,30 @@
 //! keys again until the commit can no longer be expected. It publishes ordinary records, which
 //! protect peers of every release, later joiners and other regions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use weft_proto::id::{KeyHash, Namespace};
-use weft_proto::wire::note::{Note, Priority};
+use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
-use super::repeats::ALLOCATION_BYTES;
+use super::doubt_schedule::{Schedule, widened};
 use super::{AnyCache, ChangeGuard, Entry, Invalidation, Registry};
 use crate::bugs::StalenessBug;
-use crate::log;
 use crate::publish::{Outgoing, Publisher};
 use crate::types::PublishError;
 
-const SECOND: u64 = 1_000_000_000;
-/// The seconds from a drop to each invalidation. The last two cover 30 s on a clock that runs a
-/// tenth too fast. There are two because guards drop in reverse, an outer cache's before the inner.
-const ROUNDS: [u64; 7] = [1, 2, 4, 8, 16, 34, 36];
-/// The memory for all writes in doubt of one mesh: about 12,000 writes of one hashed key.
-const BYTES_MAX: usize = 7 << 19;
-/// Beyond that, the writes that are dropped within this time become one flush per namespace.
-const OVERFLOW_PERIOD: u64 = 10 * SECOND;
 /// The pause after finding the publish queue full.
 const RETRY: Duration = Duration::from_millis(2);
 
-/// The writes in doubt of one mesh. Times are in nanoseconds since boot.
+/// The writes in doubt of one mesh.
 #[derive(Default)]
 pub(super) struct Doubts {
-    /// By due time, and then in the order of their drops.
-    pending: BTreeMap<(u64, u64), Doubt>,
+    dropped: Schedule,
     /// The records of the invalidations that the application holds during their commits.
     held: BTreeMap<u64, Vec<Outgoing>>,
-    /// The number of drops and held invalidations so far.
+    /// The number of held invalidations so far.
     serial: u64,
-    bytes: usize,
-    /// The end of the latest overflow, and the flushes that it has queued.
-    overflow: (u64, BTreeSet<(Namespace, bool)>),
     /// The mesh's publisher, without its membership.
     publisher: Option<Publisher>,
     /// The number of writes that were still in doubt when the peer left.
@@ -57,32 +43,6 @@ impl Doubts {
 /// Identifies an invalidation that guards a commit. `None` if a leaving peer need not publish it.
 #[derive(Clone, Copy)]
 pub(crate) struct Held(Option<u64>);
-
-struct Doubt {
-    record: Outgoing,
-    /// `false` for a local cache or key.
-    is_published: bool,
-    /// The index of the next of the [`ROUNDS`].
-    round: usize,
-}
-
-impl Doubt {
-    fn bytes(&self) -> usize {
-        let Outgoing { text, note, others, .. } = &self.record;
-        let texts = text.iter().chain(others.iter().flat_map(|(_, text)| text));
-        // A tree's nodes may be less than half full, and a note may own a reason.
-        size_of::<((u64, u64), Self)>() * 5 / 2
-            + texts.map(|text| text.len() + ALLOCATION_BYTES).sum::<usize>()
-            + size_of_val(&**others)
-            + note.as_ref().map_or(0, |_| 3 * size_of::<Note>())
-    }
-}
-
-/// Returns a record that invalidates the whole namespace of `record`, in every region.
-fn widened(record: Outgoing) -> Outgoing {
-    let (kind, hash, others) = (RecordKind::Namespace, KeyHash(0), Box::default());
-    Outgoing { kind, hash, text: None, note: None, others, ..record }
-}
 
 fn apply(cache: &dyn AnyCache, record: &Outgoing) {
     let note = record.note.as_deref();
@@ -127,33 +87,14 @@ impl Registry {
         if !self.mailbox.is_here() || StalenessBug::ForgetsDoubts.is_injected() {
             return;
         }
-        let mut doubt = Doubt { record, is_published: publisher.is_some(), round: 0 };
         let mut doubts = self.doubts();
-        let mut since = self.time.now().as_nanos();
         publisher.into_iter().for_each(|it| doubts.set_publisher(it));
-        if since >= doubts.overflow.0 && doubts.bytes + doubt.bytes() > BYTES_MAX {
-            doubts.overflow = (since + OVERFLOW_PERIOD, BTreeSet::new());
-        }
-        if since < doubts.overflow.0 {
-            let namespace = doubt.record.namespace.clone();
-            if !doubts.overflow.1.insert((namespace.clone(), doubt.is_published)) {
-                return;
-            }
-            log::warn!(
-                %namespace,
-                "too many writes were dropped unfinished, so the whole cache will be invalidated; \
-                 end a write with `invalidate` or `cancel` if its outcome is known"
-            );
-            doubt = Doubt { record: widened(doubt.record), round: ROUNDS.len() - 2, ..doubt };
-            since = doubts.overflow.0;
-        }
-        doubts.serial += 1;
-        doubts.bytes += doubt.bytes();
-        let key = (since + ROUNDS[doubt.round] * SECOND, doubts.serial);
-        let is_next = doubts.pending.first_key_value().is_none_or(|(next, _)| key < *next);
-        doubts.pending.insert(key, doubt);
+        let due = |doubts: &Doubts| doubts.dropped.next().map_or(u64::MAX, |(due, _)| due);
+        let before = due(&doubts);
+        doubts.dropped.add(record, publisher.is_some(), self.time.now().as_nanos());
+        let is_earlier = due(&doubts) < before;
         drop(doubts);
-        if is_next {
+        if is_earlier {
             self.wake_housekeeper();
         }
     }
@@ -163,25 +104,17 @@ impl Registry {
         let (now, publisher) = (self.time.now().as_nanos(), self.doubts().publisher.clone());
         loop {
             let mut doubts = self.doubts();
-            let next = doubts.pending.first_entry()?;
-            let (due, serial) = *next.key();
+            let (due, next) = doubts.dropped.next()?;
             if due > now {
                 return Some(Duration::from_nanos(due - now));
             }
-            let publisher = publisher.as_ref().filter(|_| next.get().is_published);
-            let keys = next.get().record.keys();
+            let publisher = publisher.as_ref().filter(|_| next.is_published);
+            let keys = next.record.keys();
             let slots = publisher.map_or(Ok(None), |it| it.try_reserve(keys, Priority::Normal));
             if matches!(slots, Err(PublishError::Backpressure)) {
                 return Some(RETRY);
             }
-            let doubt = next.remove();
-            let (record, round) = (doubt.record.clone(), doubt.round + 1);
-            if let Some(seconds) = ROUNDS.get(round) {
-                let due = due + (seconds - ROUNDS[doubt.round]) * SECOND;
-                doubts.pending.insert((due, serial), Doubt { round, ..doubt });
-            } else {
-                doubts.bytes -= doubt.bytes();
-            }
+            let record = doubts.dropped.advance()?;
             drop(doubts);
             let cache = self.read().get(record.namespace.as_str()).and_then(Entry::cache);
             let cache = cache.filter(|it| publisher.is_none() || !it.is_local());
@@ -197,18 +130,13 @@ impl Registry {
     pub(crate) fn abandon_doubts(&self) {
         let mut doubts = self.doubts();
         let Some(publisher) = doubts.publisher.clone() else { return };
-        let pending = std::mem::take(&mut doubts.pending).into_iter();
-        let (published, local): (BTreeMap<_, _>, _) = pending.partition(|(_, it)| it.is_published);
-        doubts.bytes = local.values().map(Doubt::bytes).sum();
-        doubts.pending = local;
+        let published = doubts.dropped.take_published();
         doubts.abandoned += published.len();
         drop(doubts);
-        let mut published = Vec::from_iter(published);
-        published.sort_unstable_by_key(|((_, serial), _)| *serial);
         let mut held = self.held_records();
         // Their order is unknown, so a second pass puts each outer cache after its inner one.
         held.extend_from_within(..);
-        for record in published.into_iter().map(|(_, doubt)| doubt.record).chain(held) {
+        for record in published.into_iter().chain(held) {
             match publisher.try_reserve_for_dropped(record.keys()) {
                 Ok(Some(mut slots)) => slots.push(record),
                 // If this fails too, the write is still reported as in doubt.
@@ -223,8 +151,7 @@ impl Registry {
             return 0;
         }
         let doubts = self.doubts();
-        let pending = doubts.pending.values().filter(|doubt| doubt.is_published);
-        doubts.abandoned + doubts.held.len() + pending.count()
+        doubts.abandoned + doubts.held.len() + doubts.dropped.published()
     }
 
     fn doubts(&self) -> MutexGuard<'_, Doubts> {

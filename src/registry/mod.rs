@@ -14,6 +14,7 @@
 mod any_cache;
 mod auditable;
 mod discovery;
+mod doubt_schedule;
 mod doubts;
 mod housekeeper;
 pub(crate) mod inherited;
@@ -134,6 +135,8 @@ pub(crate) struct Registry {
     timers: Mutex<Timers>,
     /// When the next repeat of any cache is due, in nanoseconds since boot, or `u64::MAX`.
     next_repeat: AtomicU64,
+    /// Held while repeats are applied, which any thread does in a standalone mesh.
+    repeating: Mutex<()>,
     /// The progress of a warm restart.
     resumption: Resumption,
     /// The clock that the caches use.
@@ -171,6 +174,7 @@ impl Registry {
             doubts: Mutex::default(),
             timers: Mutex::default(),
             next_repeat: AtomicU64::new(u64::MAX),
+            repeating: Mutex::default(),
             resumption: Resumption::default(),
             time: TimeSource::default(),
             runtime: Runtime::tokio(None),
@@ -342,6 +346,7 @@ impl Registry {
     /// Runs housekeeping once on every cache, write in doubt and timer. Returns the delay until
     /// the next run, or `None` if there are none.
     pub(crate) fn housekeep(&self) -> Option<Duration> {
+        self.repeat_without_loop();
         let doubts = self.resolve_doubts();
         let caches = self.caches().into_iter().map(|(_, cache)| cache.housekeep()).min();
         [doubts, caches, self.wake_timers()].into_iter().flatten().min()

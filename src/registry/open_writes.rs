@@ -1,10 +1,12 @@
-//! The keys of writes in flight, which a peer invalidates if it leaves before they end.
+//! The keys of writes in flight.
 //!
-//! `process::exit` runs no destructors, so such a write may have committed and will never publish.
+//! A load of such a key may read the write's uncommitted row, so it is kept from other callers. A
+//! peer that leaves invalidates the keys: `process::exit` runs no destructors, so such a write may
+//! have committed and will never publish.
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 
 use weft_proto::id::KeyHash;
 use weft_proto::wire::note::Note;
@@ -12,48 +14,121 @@ use weft_proto::wire::record::RecordKind;
 
 use super::Registry;
 use crate::publish::Outgoing;
+use crate::runtime::current_task;
 
 /// The reason of a record that cascades only because its write might still do so. Peers
 /// recognise it by this text, and do not conclude that the application uses dependencies.
 pub(crate) const OPEN_WRITE_REASON: &str = "the writer left during a write";
-/// Enough for about a thousand concurrent writes to one cache, in 16 KiB.
+/// Enough for about a thousand concurrent writes to one cache, in 32 KiB.
 const CELLS: usize = 2_048;
 /// The cells that a write tries, which bounds its cost in a full table.
-const PROBES_MAX: usize = 32;
+const PROBES_MAX: u8 = 32;
 
-/// The key hashes of one cache's open writes. Relaxed ordering is enough, because a leaving peer
-/// reads them half a second after it has refused new writes.
+/// Set in the state of a write that is not published.
+const LOCAL: u32 = 1;
+/// Set once a load of the key has begun.
+const LOADED: u32 = 2;
+/// Set once a loaded value of the key may have been cached.
+const FILLED: u32 = 4;
+/// The other bits identify the task that began the write. A collision only costs a load.
+const TASK_SHIFT: u32 = 3;
+
+/// The key hashes of one cache's open writes. Relaxed ordering is enough: a load within a write's
+/// transaction is ordered between its beginning and its end, and a leaving peer reads the cells half
+/// a second after it has refused new writes.
 #[derive(Default)]
 pub(crate) struct OpenWrites {
-    /// Zero is free.
-    cells: OnceLock<Box<[AtomicU64]>>,
+    cells: OnceLock<Box<[Cell; CELLS]>>,
     /// The number of writes that found no cell, for which the whole namespace is invalidated.
     unlisted: AtomicUsize,
 }
 
-/// The cell of an open write, if it found one.
-pub(crate) struct Listed(Option<usize>);
+#[derive(Default)]
+struct Cell {
+    /// Zero is free.
+    hash: AtomicU64,
+    state: AtomicU32,
+    /// The number of writes that tried this cell first and found it taken.
+    displaced: AtomicU32,
+}
+
+/// The number of taken cells that an open write has passed, or [`PROBES_MAX`] if it has none.
+#[derive(Clone, Copy)]
+pub(crate) struct Listed(u8);
+
+fn cell(cells: &[Cell; CELLS], KeyHash(hash): KeyHash, step: u8) -> &Cell {
+    // Truncation only selects the first cell.
+    &cells[(hash as usize).wrapping_add(step.into()) % CELLS]
+}
 
 impl OpenWrites {
     #[inline]
-    pub(crate) fn add(&self, KeyHash(hash): KeyHash) -> Listed {
-        let cells = self.cells.get_or_init(|| (0..CELLS).map(|_| AtomicU64::new(0)).collect());
-        // Truncation only selects the first cell.
-        let mut probes = (0..PROBES_MAX).map(|step| (hash as usize).wrapping_add(step) % CELLS);
-        let index = probes
-            .find(|&at| hash != 0 && cells[at].compare_exchange(0, hash, Relaxed, Relaxed).is_ok());
-        if index.is_none() {
-            self.unlisted.fetch_add(1, Relaxed);
+    pub(crate) fn add(&self, hash: KeyHash, is_local: bool) -> Listed {
+        let cells = self.cells.get_or_init(|| Box::new(std::array::from_fn(|_| Cell::default())));
+        let state = current_task() << TASK_SHIFT | u32::from(is_local);
+        let take = |&step: &u8| {
+            let cell = cell(cells, hash, step);
+            let is_free =
+                hash.0 != 0 && cell.hash.compare_exchange(0, hash.0, Relaxed, Relaxed).is_ok();
+            is_free.then(|| cell.state.store(state, Relaxed)).is_some()
+        };
+        if take(&0) {
+            return Listed(0);
         }
-        Listed(index)
+        cell(cells, hash, 0).displaced.fetch_add(1, Relaxed);
+        let step = (1..PROBES_MAX).find(take);
+        self.unlisted.fetch_add(step.is_none().into(), Relaxed);
+        Listed(step.unwrap_or(PROBES_MAX))
     }
 
     #[inline]
-    pub(crate) fn remove(&self, listed: &Listed) {
-        match listed.0.zip(self.cells.get()) {
-            Some((index, cells)) => cells[index].store(0, Relaxed),
-            None => _ = self.unlisted.fetch_sub(1, Relaxed),
+    pub(crate) fn remove(&self, hash: KeyHash, Listed(step): Listed) {
+        let Some(cells) = self.cells.get() else { return };
+        if step > 0 {
+            cell(cells, hash, 0).displaced.fetch_sub(1, Relaxed);
         }
+        if step == PROBES_MAX {
+            self.unlisted.fetch_sub(1, Relaxed);
+        } else {
+            cell(cells, hash, step).hash.store(0, Relaxed);
+        }
+    }
+
+    /// Records that the current task loads a key. Returns `true` if that may happen within the
+    /// transaction of an open write, in which case the value must not reach other callers.
+    ///
+    /// That is so in the write's own task. A transaction can also move to another task, so it is
+    /// assumed of the first load as well. Assuming it of all would leave a hot key uncached.
+    #[inline]
+    pub(crate) fn begin_load(&self, hash: KeyHash) -> bool {
+        let is_suspect = |state: u32| {
+            state & LOADED == 0 || (state ^ current_task() << TASK_SHIFT) >> TASK_SHIFT == 0
+        };
+        self.mark(hash, LOADED, is_suspect)
+    }
+
+    /// Records that a loaded value is about to be cached.
+    #[inline]
+    pub(crate) fn note_fill(&self, hash: KeyHash) {
+        self.mark(hash, FILLED, |_| false);
+    }
+
+    /// Returns `true` if a value that was loaded during this write may have been cached.
+    pub(crate) fn was_filled(&self, hash: KeyHash, Listed(step): Listed) -> bool {
+        let cell = self.cells.get().filter(|_| step < PROBES_MAX).map(|it| cell(it, hash, step));
+        cell.is_some_and(|it| it.state.load(Relaxed) & FILLED != 0)
+    }
+
+    /// Sets `flag` for the open writes of a key. Returns `true` if `test` holds for the previous
+    /// state of any, or if one may be unlisted.
+    #[inline]
+    fn mark(&self, hash: KeyHash, flag: u32, test: impl Fn(u32) -> bool) -> bool {
+        let Some(cells) = self.cells.get() else { return false };
+        let is_crowded = cell(cells, hash, 0).displaced.load(Relaxed) > 0;
+        let probes = (0..if is_crowded { PROBES_MAX } else { 1 }).map(|it| cell(cells, hash, it));
+        let own = probes.filter(|cell| cell.hash.load(Relaxed) == hash.0);
+        let may_be_unlisted = is_crowded && self.unlisted.load(Relaxed) > 0;
+        own.fold(may_be_unlisted, |any, cell| test(cell.state.fetch_or(flag, Relaxed)) || any)
     }
 }
 
@@ -61,7 +136,7 @@ impl Registry {
     /// Returns records that cover all open writes, whatever their options, and held invalidations.
     pub(crate) fn records_for_open_writes(&self) -> Vec<Outgoing> {
         let mut records = self.held_records();
-        for (name, cache) in self.caches() {
+        for (name, cache) in self.caches().into_iter().filter(|(_, cache)| !cache.is_local()) {
             let (open, Ok(namespace)) = (cache.open_writes(), self.namespace(name.as_str())) else {
                 continue;
             };
@@ -73,7 +148,9 @@ impl Registry {
                 records.push(record(RecordKind::Namespace));
                 continue;
             }
-            let hashes = open.cells.get().into_iter().flatten().map(|cell| cell.load(Relaxed));
+            let cells = open.cells.get().into_iter().flat_map(|cells| cells.iter());
+            let published = cells.filter(|cell| cell.state.load(Relaxed) & LOCAL == 0);
+            let hashes = published.map(|cell| cell.hash.load(Relaxed));
             let hashes = hashes.filter(|&hash| hash != 0).map(KeyHash);
             records.extend(hashes.map(|hash| Outgoing { hash, ..record(RecordKind::Cascade) }));
         }

@@ -1,7 +1,8 @@
-//! Runs the [repeats](super::repeats) of all caches on the event loop.
+//! Runs the [repeats](super::repeats) of all caches, on the event loop if there is one.
 //!
 //! The slots that are due take effect [together], so their order does not matter to nested loads.
 
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::Registry;
@@ -32,8 +33,21 @@ impl Registry {
         Some(self.next_repeat.load(SeqCst)).filter(|&due| due != u64::MAX)
     }
 
-    /// Applies the repeats that are due. Only the event loop may call this.
+    /// Applies the due repeats of a standalone mesh. Its reads call this, so that a test which
+    /// advances the clock sees them at once.
+    pub(crate) fn repeat_without_loop(&self) {
+        // In a fork, the lock may be held forever.
+        if !self.mailbox.has_loop() && self.mailbox.is_here() {
+            self.repeat_due(self.time.now().as_nanos());
+        }
+    }
+
+    /// Applies the repeats that are due. If the mesh has an event loop, only that may call this.
     pub(crate) fn repeat_due(&self, now: u64) {
+        let _repeating = self.repeating.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.next_repeat().is_none_or(|due| due > now) {
+            return;
+        }
         self.next_repeat.store(u64::MAX, SeqCst);
         let caches = self.caches();
         let repeating = caches.iter().filter_map(|(_, it)| Some((&**it, it.repeats()?)));

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use weft_cache::sync::contained;
@@ -39,6 +39,15 @@ impl Registry {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let deadline = self.time.now().as_nanos().saturating_add(nanos);
         Box::pin(Sleep { registry, deadline, id: None })
+    }
+
+    /// Like [`sleep`](Self::sleep), but follows tokio's clock if a test has paused or advanced it.
+    pub(crate) fn timeout(self: &Arc<Self>, duration: Duration) -> BoxFuture<'static, ()> {
+        let (before, now) = (Instant::now(), tokio::time::Instant::now().into_std());
+        if self.housekeeper.is_none() || (before..=Instant::now()).contains(&now) {
+            return self.sleep(duration);
+        }
+        Box::pin(tokio::time::sleep(duration))
     }
 
     /// Wakes the timers that are due, and returns the delay until this must be called again.

@@ -18,6 +18,7 @@
 //! }
 //! ```
 
+mod identity;
 #[cfg(feature = "regions")]
 pub(crate) mod streams;
 mod task;
@@ -35,6 +36,9 @@ use tokio::task::unconstrained;
 use weft_cache::BootTime;
 use weft_proto::time::{Now, Wall};
 
+#[cfg(feature = "sim")]
+pub(crate) use self::identity::SIMULATED_TASK;
+pub(crate) use self::identity::current_task;
 pub use self::task::Task;
 pub(crate) use self::task::{AbortHandle, TaskSet};
 

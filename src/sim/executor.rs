@@ -19,7 +19,7 @@ use super::rng::Draw;
 #[cfg(feature = "regions")]
 use super::streams::HostStreams;
 use super::wake_flag::lock;
-use crate::runtime::Scheduler;
+use crate::runtime::{SIMULATED_TASK, Scheduler};
 
 /// The [`Instant`] that stands for zero on every simulated clock.
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -135,7 +135,10 @@ impl Executor {
             drop(state);
             task.is_ready.store(false, Relaxed);
             let Some(mut future) = lock(&task.future).take() else { continue };
-            if poll(&mut future, &Arc::clone(&task).into()).is_ready() {
+            SIMULATED_TASK.set(Some(task.id));
+            let polled = poll(&mut future, &Arc::clone(&task).into());
+            SIMULATED_TASK.set(None);
+            if polled.is_ready() {
                 self.state().tasks.remove(&task.id);
             } else {
                 *lock(&task.future) = Some(future);

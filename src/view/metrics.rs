@@ -246,6 +246,9 @@ metrics! {
     queue_records: u64, Gauge "weft_queue_records";
     /// Capacity of the publish queue in records. Publishers wait while it is full.
     queue_records_max: u64, Gauge "weft_queue_limit_records";
+    /// Keys and groups whose writes were dropped unfinished and are still being invalidated again,
+    /// and invalidations that are held for a commit.
+    writes_in_doubt: u64, Gauge "weft_writes_in_doubt";
     /// Records that are known to exist but have not been applied yet.
     records_missing: u64, Gauge "weft_records_missing";
     /// Member metadata messages or fragments that were dropped. Gossip resends them.

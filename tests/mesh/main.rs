@@ -5,10 +5,13 @@
 mod acks;
 mod api;
 mod delivery;
+mod failed_writes;
 mod invalidation_options;
 mod keys;
 mod mistakes;
+mod portability;
 mod regions;
 mod replicated;
 mod services;
+mod settings;
 mod virtual_time;

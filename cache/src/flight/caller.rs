@@ -1,7 +1,8 @@
 //! One cache miss whose caller brings a loader: which load it waits for, and for how long.
 //!
 //! A hung load looks like a slow one. Without a timeout, an overdue load is therefore *hedged*: the
-//! newest waiter starts another, all waiters poll both, and the first value answers them.
+//! newest waiter starts another, if the cache's [budget](super::hedging) allows. All waiters poll
+//! both, and the first value answers them.
 
 use std::any::TypeId;
 use std::future::{Pending, poll_fn};
@@ -15,15 +16,12 @@ use weft_proto::id::KeyHash;
 
 use super::deadlock::{Recursive, Wait};
 use super::handover::Candidate;
+use super::hedging::{HEDGE_AFTER, RECHECK, pause};
 use super::lead::Lead;
 use super::observer::Observer;
 use super::share::{Arrival, Share};
-use super::{Brought, Flight, LoadError, LoadFailure, Loads, Stall, Terms, alone};
+use super::{Brought, Flight, HedgeLimit, LoadError, LoadFailure, Loads, Stall, Terms, alone};
 
-/// The age at which a load without a timeout is hedged. Few queries behind a request take as long.
-pub const HEDGE_AFTER: Duration = Duration::from_secs(5);
-/// Each further hedge waits twice as long, up to this, to spare a source that is overloaded.
-const HEDGE_AFTER_MAX: Duration = Duration::from_secs(30);
 /// How long new callers keep an overdue load running. It doubles for the next one, so that a hung
 /// load releases its connection and yet a load of any duration can finish.
 const TENURE: Duration = Duration::from_secs(60);
@@ -38,7 +36,10 @@ const OVERDUE_MAX: usize = 2;
 pub type Outcome<V, E> = Option<Result<V, LoadFailure<E>>>;
 
 /// A miss of one key, whose loader fails with `E`.
-pub struct Caller<'a, C: Loads, E> {
+///
+/// The futures of a load name `V` and never `C::Value`. The compiler could not prove them `Send`
+/// through that projection if the type has a lifetime, as `&'static str` does.
+pub struct Caller<'a, C, E, V: Send + Sync + 'static = <C as Loads>::Value> {
     cache: &'a Arc<C>,
     hash: KeyHash,
     key: &'a [u8],
@@ -46,9 +47,11 @@ pub struct Caller<'a, C: Loads, E> {
     arrival: Arrival,
     /// The number of loads that were abandoned while it waited for them.
     abandoned: u32,
-    overdue: Vec<Awaited<C::Value, E>>,
+    /// Whether it has waited for a value that it could not use.
+    was_refused: bool,
+    overdue: Vec<Awaited<V, E>>,
     /// A load that was overdue before this caller could join it. Only its stored value is usable.
-    elder: Option<Box<Awaited<C::Value, E>>>,
+    elder: Option<Box<Awaited<V, E>>>,
 }
 
 /// A load that is registered for deadlock detection.
@@ -78,14 +81,20 @@ enum Event<V> {
 struct Timer(Mutex<Pin<Box<dyn Future<Output = ()> + Send>>>);
 
 /// A joined load, and the duty to lead it if it is new.
-type Joining<C, E> = Result<(Joined<<C as Loads>::Value, E>, Option<Lead<C>>), Recursive>;
-type Leading<C, E> = (Joined<<C as Loads>::Value, E>, Lead<C>);
+type Joining<C, V, E> = Result<(Joined<V, E>, Option<Lead<C, V>>), Recursive>;
+type Leading<C, V, E> = (Joined<V, E>, Lead<C, V>);
 
-impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
+impl<'a, C, E, V> Caller<'a, C, E, V>
+where
+    C: Loads<Value = V>,
+    E: Send + Sync + 'static,
+    V: Clone + Send + Sync + 'static,
+{
     /// Records a miss. With a `timeout`, loads fail at that age instead of being hedged.
     pub fn new(cache: &'a Arc<C>, hash: KeyHash, key: &'a [u8], timeout: Option<Duration>) -> Self {
         let arrival = Arrival::untimed(cache.store());
-        Self { cache, hash, key, timeout, arrival, abandoned: 0, overdue: Vec::new(), elder: None }
+        let (abandoned, was_refused, overdue, elder) = Default::default();
+        Self { cache, hash, key, timeout, arrival, abandoned, was_refused, overdue, elder }
     }
 
     /// Waits until a load with the error type `O` ends or is overdue, unless there is one to join.
@@ -94,7 +103,8 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
         if let Some(other) = Observer::find(cache, hash, key, |error| error == TypeId::of::<O>())
             && !cache.flights().is_loading::<E>(cache.store(), hash, key)
         {
-            let mut timer = self.timer(other.time_left(self.timeout.unwrap_or(HEDGE_AFTER)));
+            let limit = self.timeout.unwrap_or_else(|| self.patience());
+            let mut timer = self.timer(other.time_left(limit));
             let mut ended = pin!(other.ended());
             poll_fn(|task| ready_if(ended.as_mut().poll(task).is_ready() || timer.is_due(task)))
                 .await;
@@ -102,11 +112,11 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
     }
 
     /// Joins a load, or starts one that continues for other waiters if this caller is cancelled.
-    pub async fn load<F, L, B>(mut self, loader: F) -> Outcome<C::Value, E>
+    pub async fn load<F, L, B>(mut self, loader: F) -> Outcome<V, E>
     where
         F: FnOnce() -> L + Send + 'static,
         L: Future<Output = Result<B, E>> + Send + 'static,
-        B: Into<Brought<C::Value, C::Options>>,
+        B: Into<Brought<V, C::Options>>,
     {
         if !self.cache.store().is_here() {
             return Box::pin(self.load_in_fork(loader)).await;
@@ -124,10 +134,10 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
     }
 
     /// Joins a load, or runs one that the newest waiter restarts if this caller is cancelled.
-    pub async fn load_borrowed<L, B>(mut self, loader: impl FnOnce() -> L) -> Outcome<C::Value, E>
+    pub async fn load_borrowed<L, B>(mut self, loader: impl FnOnce() -> L) -> Outcome<V, E>
     where
         L: Future<Output = Result<B, E>>,
-        B: Into<Brought<C::Value, C::Options>>,
+        B: Into<Brought<V, C::Options>>,
     {
         if !self.cache.store().is_here() {
             return Box::pin(self.load_in_fork(loader)).await;
@@ -143,10 +153,10 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
         self.finish(joined, event)
     }
 
-    async fn load_in_fork<L, B>(&self, loader: impl FnOnce() -> L) -> Outcome<C::Value, E>
+    async fn load_in_fork<L, B>(&self, loader: impl FnOnce() -> L) -> Outcome<V, E>
     where
         L: Future<Output = Result<B, E>>,
-        B: Into<Brought<C::Value, C::Options>>,
+        B: Into<Brought<V, C::Options>>,
     {
         let loaded = alone((Arc::as_ptr(self.cache).addr(), self.hash), loader).await;
         Some(loaded.map(|output| output.into().value))
@@ -157,9 +167,9 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
     /// Most callers start the first load, so this future is boxed to keep theirs small.
     async fn follow(
         &mut self,
-        first: Joining<C, E>,
+        first: Joining<C, V, E>,
         borrows: bool,
-    ) -> ControlFlow<Outcome<C::Value, E>, Leading<C, E>> {
+    ) -> ControlFlow<Outcome<V, E>, Leading<C, V, E>> {
         let (mut first, mut turn) = (Some(first), None);
         loop {
             let Ok((joined, lead)) = first.take().unwrap_or_else(|| self.join(borrows)) else {
@@ -195,9 +205,9 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
     /// Waits for this caller's own load, and runs it if it is `borrowed`.
     async fn lead(
         &mut self,
-        joined: &Joined<C::Value, E>,
+        joined: &Joined<V, E>,
         mut borrowed: Option<Pin<&mut impl Future<Output = ()>>>,
-    ) -> Event<C::Value> {
+    ) -> Event<V> {
         // Another load may have finished between the miss and the join.
         if let Some(value) = self.cached() {
             return Event::Answered(value);
@@ -219,11 +229,7 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
     }
 
     /// Ends the call of a caller that has led a load.
-    fn finish(
-        &mut self,
-        joined: Joined<C::Value, E>,
-        event: Event<C::Value>,
-    ) -> Outcome<C::Value, E> {
+    fn finish(&mut self, joined: Joined<V, E>, event: Event<V>) -> Outcome<V, E> {
         match event {
             Event::Answered(value) => {
                 joined.load.share.leave();
@@ -238,14 +244,14 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
 
     /// Takes the result of a load that has ended. Continues if the caller needs another load, with
     /// its position in the handover if there is one.
-    fn conclude(
-        &mut self,
-        joined: Joined<C::Value, E>,
-    ) -> ControlFlow<Outcome<C::Value, E>, Option<Candidate>> {
+    fn conclude(&mut self, joined: Joined<V, E>) -> ControlFlow<Outcome<V, E>, Option<Candidate>> {
         let has_timed_out = self.timeout.is_some() && self.time_left(&joined).is_zero();
         match joined.load.share.output(self.arrival) {
             Ok(Some(usable)) => Break(Some(Ok(usable.value))),
-            Ok(None) => Continue(None),
+            Ok(None) => {
+                self.was_refused = true;
+                Continue(None)
+            }
             Err(LoadError::Abandoned) if has_timed_out => Break(None),
             Err(LoadError::Abandoned) => {
                 if joined.is_restart {
@@ -261,11 +267,11 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
     /// Polls all of the caller's loads. The failure of an overdue one is ignored.
     fn poll(
         &mut self,
-        joined: &Joined<C::Value, E>,
+        joined: &Joined<V, E>,
         timer: Option<&mut Timer>,
         task: &mut Context<'_>,
-    ) -> Poll<Event<C::Value>> {
-        let has_ended = |load: &Awaited<C::Value, E>| load.share.load.poll(task).is_ready();
+    ) -> Poll<Event<V>> {
+        let has_ended = |load: &Awaited<V, E>| load.share.load.poll(task).is_ready();
         while let Some(index) = self.overdue.iter().position(has_ended) {
             if let Ok(Some(usable)) = self.overdue.remove(index).share.output(self.arrival) {
                 return Poll::Ready(Event::Answered(usable.value));
@@ -281,13 +287,15 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
     }
 
     /// Joins the key's newest load, or enters a new one that the caller must lead.
-    fn join(&mut self, borrows: bool) -> Joining<C, E> {
+    fn join(&mut self, borrows: bool) -> Joining<C, V, E> {
         let Self { cache, hash, key, timeout, abandoned, .. } = *self;
         let (store, mut table) = (cache.store(), cache.flights().shard(hash));
         let mut current = table.get::<E>(hash, key).filter(|it| it.is_current(store, hash, key));
-        let is_overdue = current.as_ref().is_some_and(|flight| flight.is_overdue(store));
-        let is_reliable = |terms: &Terms<C::Value>| {
-            !terms.is_borrowed || abandoned < ABANDONED_MAX || abandoned <= terms.abandoned
+        let overdue = current.as_deref_mut().filter(|flight| flight.is_overdue(store));
+        let is_overdue = overdue.is_some_and(|it| timeout.is_some() || !self.postpone_hedge(it));
+        let is_reliable = |terms: &Terms<V>| {
+            !(terms.is_private && self.was_refused)
+                && (!terms.is_borrowed || abandoned < ABANDONED_MAX || abandoned <= terms.abandoned)
         };
         let (share, lead, candidate, elder, overdue_after, is_restart);
         if let Some(Flight { load, terms, .. }) = &mut current
@@ -301,7 +309,8 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
             elder = terms.elder.as_ref().and_then(|(elder, _)| elder.upgrade());
             drop(table);
         } else {
-            let mut terms = Terms::new(timeout.unwrap_or(HEDGE_AFTER));
+            let mut terms = Terms::new(timeout.unwrap_or_else(|| self.patience()));
+            terms.is_private = cache.is_private(hash);
             (terms.is_borrowed, terms.abandoned) = (borrows, abandoned);
             let hedged = current.filter(|_| is_overdue && timeout.is_none());
             elder = hedged.and_then(|flight| hedge(flight, store.uptime(), &mut terms));
@@ -309,19 +318,40 @@ impl<'a, C: Loads, E: Send + Sync + 'static> Caller<'a, C, E> {
             let entered = Lead::enter(cache, table, (hash, key), terms);
             (lead, share) = (Some(entered.0), entered.1);
         }
-        if timeout.is_none() && overdue_after > HEDGE_AFTER {
+        if share.start.id.is_hedge() || timeout.is_none() && overdue_after > self.patience() {
             cache.report(Stall::Overdue);
         }
+        // The waiters of a load whose hedge was postponed join it again.
+        self.overdue.retain(|it| it.share.start.id != share.start.id);
         self.elder = elder.map(Awaited::new).transpose()?.map(Box::new);
         let overdue_at = share.start.at.saturating_add(overdue_after);
         Ok((Joined { load: Awaited::new(share)?, overdue_at, candidate, is_restart }, lead))
     }
 
-    fn cached(&self) -> Option<C::Value> {
+    /// Makes an overdue load joinable for a little longer, unless it may be hedged.
+    fn postpone_hedge(&self, flight: &mut Flight<V>) -> bool {
+        let (start, now) = (flight.load.start, self.cache.store().uptime());
+        let (age, patience) = (now.saturating_sub(start.at), self.patience());
+        let is_admitted =
+            || C::lacks(HedgeLimit::Budget) || self.cache.flights().hedging.admit(start.id, now);
+        if age >= patience && is_admitted() {
+            return false;
+        }
+        flight.terms.overdue_after = if age < patience { patience } else { age + RECHECK };
+        flight.terms.handover = None;
+        true
+    }
+
+    fn patience(&self) -> Duration {
+        let hedging = &self.cache.flights().hedging;
+        if C::lacks(HedgeLimit::Patience) { HEDGE_AFTER } else { hedging.patience() }
+    }
+
+    fn cached(&self) -> Option<V> {
         self.cache.store().peek(self.hash, self.key, |entry| entry.value().clone())
     }
 
-    fn time_left(&self, joined: &Joined<C::Value, E>) -> Duration {
+    fn time_left(&self, joined: &Joined<V, E>) -> Duration {
         joined.overdue_at.saturating_sub(self.cache.store().uptime())
     }
 
@@ -336,7 +366,8 @@ fn hedge<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static>(
     now: Duration,
     terms: &mut Terms<V>,
 ) -> Option<Share<V, E>> {
-    terms.overdue_after = overdue.terms.overdue_after.saturating_mul(2).min(HEDGE_AFTER_MAX);
+    terms.hedges = overdue.terms.hedges.saturating_add(1);
+    terms.overdue_after = terms.overdue_after.max(pause(terms.hedges));
     let (kept, tenure) = match &overdue.terms.elder {
         None => (None, TENURE),
         Some((it, tenure)) if now.saturating_sub(it.start.at) < *tenure => (it.upgrade(), *tenure),

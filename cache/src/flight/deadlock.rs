@@ -34,7 +34,22 @@ impl LoadId {
     pub(super) fn new() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         // Whatever preceded a lower ID is visible to the thread that takes a higher one.
-        Self(NEXT.fetch_add(1, AcqRel))
+        Self(NEXT.fetch_add(2, AcqRel))
+    }
+
+    /// Returns the ID of a load, whose lowest bit tells whether it is a hedge.
+    pub(super) fn of_load(is_hedge: bool) -> Self {
+        Self(Self::new().0 | u64::from(is_hedge))
+    }
+
+    pub(super) const fn is_hedge(self) -> bool {
+        self.0 & 1 == 1
+    }
+
+    /// Returns the innermost load that this thread is polling.
+    #[inline]
+    pub(super) fn polled() -> Option<Self> {
+        POLLED.with(Cell::get)
     }
 
     /// Polls `load` as this thread's current load. Returns `None` if it panics.
@@ -83,7 +98,7 @@ impl Wait {
     /// itself a load.
     #[inline]
     pub(super) fn begin(target: LoadId) -> Result<Option<Self>, Recursive> {
-        POLLED.with(Cell::get).map(|waiter| Self::between(waiter, target)).transpose()
+        LoadId::polled().map(|waiter| Self::between(waiter, target)).transpose()
     }
 
     fn between(waiter: LoadId, target: LoadId) -> Result<Self, Recursive> {

@@ -19,10 +19,10 @@ use super::{Brought, Flight, FlightShard, LoadError, LoadResult, Loads, Output, 
 use crate::sync::MutexGuard;
 
 /// A load that callers can already join, and that still needs its loader.
-pub(super) struct Lead<C: Loads> {
+pub(super) struct Lead<C: Loads, V: Send + Sync + 'static> {
     /// Dropped first, so that the waiters of an abandoned load do not find it again.
     registration: Registration<C>,
-    promise: Promise<C::Value>,
+    promise: Promise<V>,
 }
 
 /// Removes a load from the table when dropped, which happens when the load finishes or is dropped.
@@ -32,6 +32,7 @@ struct Registration<C: Loads> {
     key: Arc<[u8]>,
     start: Start,
     onset: Option<Onset>,
+    is_private: bool,
     /// The age from which dropping the load counts as its failure. `None` once it has a result,
     /// and has left the table.
     overdue_after: Option<Duration>,
@@ -40,21 +41,22 @@ struct Registration<C: Loads> {
 /// Tells the waiters if it is dropped before they have the load or its result.
 struct Promise<V: Send + Sync + 'static>(Option<WeakSharedFuture<LoadResult<V>>>);
 
-impl<C: Loads> Lead<C> {
+impl<C: Loads<Value = V>, V: Clone + Send + Sync + 'static> Lead<C, V> {
     /// Replaces the key's load in the locked `table`. The old one continues for its waiters.
     pub(super) fn enter<E: Send + Sync + 'static>(
         cache: &Arc<C>,
-        mut table: MutexGuard<'_, FlightShard<C::Value>>,
+        mut table: MutexGuard<'_, FlightShard<V>>,
         (hash, key): (KeyHash, &[u8]),
-        terms: Terms<C::Value>,
-    ) -> (Self, Share<C::Value, E>) {
+        terms: Terms<V>,
+    ) -> (Self, Share<V, E>) {
         let store = cache.store();
         // The ID comes first, so that the ticket is newer than every arrival with a lower ID.
-        let start = Start { id: LoadId::new(), ticket: store.begin_fill(), at: store.uptime() };
+        let id = LoadId::of_load(terms.hedges > 0);
+        let start = Start { id, ticket: store.begin_fill(), at: store.uptime() };
         let share =
             Share { start, is_new: true, load: SharedFuture::promised(), error: PhantomData };
         let (onset, overdue_after) = (terms.onset.clone(), Some(terms.overdue_after));
-        let key = Arc::<[u8]>::from(key);
+        let (key, is_private) = (Arc::<[u8]>::from(key), terms.is_private);
         let flight = Flight {
             hash,
             key: Arc::clone(&key),
@@ -70,7 +72,8 @@ impl<C: Loads> Lead<C> {
         }
         drop(table);
         let cache = Arc::clone(cache);
-        let registration = Registration { cache, hash, key, start, onset, overdue_after };
+        let registration =
+            Registration { cache, hash, key, start, onset, is_private, overdue_after };
         (Self { registration, promise: Promise(Some(share.load.downgrade())) }, share)
     }
 
@@ -79,7 +82,7 @@ impl<C: Loads> Lead<C> {
     where
         F: FnOnce() -> L + Send + 'static,
         L: Future<Output = Result<B, E>> + Send + 'static,
-        B: Into<Brought<C::Value, C::Options>>,
+        B: Into<Brought<V, C::Options>>,
         E: Send + Sync + 'static,
     {
         if let Some(load) = self.promise.take() {
@@ -92,7 +95,7 @@ impl<C: Loads> Lead<C> {
     pub(super) async fn run<L, B, E>(mut self, loader: impl FnOnce() -> L)
     where
         L: Future<Output = Result<B, E>>,
-        B: Into<Brought<C::Value, C::Options>>,
+        B: Into<Brought<V, C::Options>>,
         E: Send + Sync + 'static,
     {
         let result = self.registration.run(loader).await;
@@ -103,10 +106,12 @@ impl<C: Loads> Lead<C> {
 }
 
 impl<C: Loads> Registration<C> {
-    async fn run<L, B, E>(&mut self, loader: impl FnOnce() -> L) -> LoadResult<C::Value>
+    async fn run<V, L, B, E>(&mut self, loader: impl FnOnce() -> L) -> LoadResult<V>
     where
+        C: Loads<Value = V>,
+        V: Clone + Send + Sync + 'static,
         L: Future<Output = Result<B, E>>,
-        B: Into<Brought<C::Value, C::Options>>,
+        B: Into<Brought<V, C::Options>>,
         E: Send + Sync + 'static,
     {
         let (cache, key) = (&self.cache, &self.key);
@@ -118,19 +123,25 @@ impl<C: Loads> Registration<C> {
             let request = C::requested_at(&options).map(|request| request.id);
             let as_of = request.or_else(|| self.onset.as_ref()?.id()).unwrap_or(id);
             // Waiters get the value even if the store rejects it.
-            let must_be_stored = cache.fill(ticket, hash, key, value.value(), options);
+            let must_be_stored =
+                !self.is_private && cache.fill(ticket, hash, key, value.value(), options);
             Ok((value, must_be_stored, is_fenced, as_of))
         });
         let result = poll_fn(|task| id.poll(load.as_mut(), task)).await;
         let result = result.unwrap_or(Err(LoadError::Panicked));
-        store.loads.record_load(result.is_err(), self.age());
+        let took = self.age();
+        store.loads.record_load(result.is_err(), took);
+        if result.is_ok() {
+            cache.flights().hedging.record(id, hash, took);
+        }
         self.overdue_after = None;
         // No caller can join after this. Callers that joined after one of the value's tags was
         // invalidated must not use the value.
         self.deregister();
         let (value, must_be_stored, is_fenced, as_of) = result?;
         let is_overtaken = must_be_stored && !store.holds(hash, key, ticket);
-        Ok(Output { value, validity: Validity { is_overtaken, is_fenced, as_of } })
+        let validity = Validity { is_overtaken, is_fenced, is_private: self.is_private, as_of };
+        Ok(Output { value, validity })
     }
 
     /// Removes the load from the table, unless a newer one has replaced it.

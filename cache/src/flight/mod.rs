@@ -23,6 +23,7 @@ use weft_proto::id::KeyHash;
 mod caller;
 mod deadlock;
 mod handover;
+mod hedging;
 mod lead;
 mod observer;
 mod onset;
@@ -30,10 +31,13 @@ mod share;
 mod shared_future;
 
 #[doc(hidden)]
-pub use self::caller::{Caller, HEDGE_AFTER, Outcome};
+pub use self::caller::{Caller, Outcome};
 use self::deadlock::LoadId;
 pub use self::deadlock::{Recursive, Wait};
 use self::handover::Handover;
+#[doc(hidden)]
+pub use self::hedging::HEDGE_AFTER;
+use self::hedging::Hedging;
 use self::lead::Lead;
 pub use self::observer::Observer;
 use self::observer::Observers;
@@ -64,6 +68,7 @@ struct Output<V: Send + Sync + 'static> {
 struct Validity {
     is_overtaken: bool,
     is_fenced: bool,
+    is_private: bool,
     /// The value reflects the invalidations before every arrival with a lower ID.
     as_of: LoadId,
 }
@@ -92,6 +97,17 @@ pub enum Stall {
     Overdue,
     /// Two loads in a row have ended with the cancellation of their callers.
     Abandoned,
+}
+
+/// A limit of hedges, for the simulator's injected bugs.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum HedgeLimit {
+    /// Loads that are as slow as earlier ones are not hedged.
+    Patience,
+    /// A cache hedges one load at a time.
+    Budget,
 }
 
 /// The reason a load produced no value.
@@ -133,6 +149,10 @@ struct Terms<V: Send + Sync + 'static> {
     handover: Option<Handover>,
     /// Whether the load ends if its caller is cancelled.
     is_borrowed: bool,
+    /// Whether its value is only for its own caller. See [`Loads::is_private`].
+    is_private: bool,
+    /// The number of overdue loads of the key that it follows.
+    hedges: u32,
     /// The number of loads that were abandoned while its caller waited for them.
     abandoned: u32,
     onset: Option<Onset>,
@@ -145,6 +165,8 @@ impl<V: Send + Sync + 'static> Terms<V> {
             elder: None,
             handover: None,
             is_borrowed: false,
+            is_private: false,
+            hedges: 0,
             abandoned: 0,
             onset: None,
         }
@@ -199,6 +221,7 @@ impl<V: Send + Sync + 'static> FlightShard<V> {
 /// The in-flight loads of one namespace.
 pub struct Flights<V: Send + Sync + 'static> {
     shards: [Mutex<FlightShard<V>>; SHARDS],
+    hedging: Hedging,
 }
 
 /// A cache that supports single-flight loading. Each load keeps the cache alive while it runs.
@@ -237,6 +260,19 @@ pub trait Loads: Send + Sync + 'static {
     #[doc(hidden)]
     fn requested_at(_options: &Self::Options) -> Option<Arrival> {
         None
+    }
+
+    /// Called as a [`Caller`] starts a load. Returns `true` if its value must be neither stored nor
+    /// shared. Others still wait for it, which spares a source that stalls or fails.
+    #[doc(hidden)]
+    fn is_private(&self, _hash: KeyHash) -> bool {
+        false
+    }
+
+    /// Returns `true` if a test has broken the limit of hedges that is named.
+    #[doc(hidden)]
+    fn lacks(_limit: HedgeLimit) -> bool {
+        false
     }
 
     /// Returns a timer. Without one, only new callers replace an overdue load.
@@ -365,6 +401,7 @@ impl<V: Send + Sync + 'static> Default for Flights<V> {
     fn default() -> Self {
         Self {
             shards: std::array::from_fn(|_| Mutex::new(FlightShard { loads: HashTable::new() })),
+            hedging: Hedging::default(),
         }
     }
 }

@@ -122,11 +122,11 @@ impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
 
     pub(super) fn output(self, arrival: Arrival) -> Result<Option<Usable<V>>, LoadError> {
         let Self { start, is_new, load, .. } = self;
-        let is_usable = |Validity { is_overtaken, is_fenced, as_of }| {
-            !is_overtaken
-                || is_new
+        let is_usable = |Validity { is_overtaken, is_fenced, is_private, as_of }| {
+            let is_recent = !is_overtaken
                 || as_of > arrival.id
-                || is_fenced && start.ticket.seq >= arrival.latest_tag
+                || is_fenced && start.ticket.seq >= arrival.latest_tag;
+            is_new || is_recent && !is_private
         };
         Ok(value_if(load, is_usable)?.map(|(value, Validity { is_fenced, as_of, .. })| {
             let began_at = if as_of > arrival.id { arrival.at } else { start.at };

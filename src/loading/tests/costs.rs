@@ -10,13 +10,15 @@ const HUNG: Duration = Duration::from_secs(1_000_000);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     ReadThrough,
+    ReadThroughWith,
     GetOrLoad,
     WithAnswer,
     OrStale,
     Fetch,
 }
 
-const PLAIN: [Way; 4] = [Way::ReadThrough, Way::GetOrLoad, Way::WithAnswer, Way::OrStale];
+const PLAIN: [Way; 5] =
+    [Way::ReadThrough, Way::ReadThroughWith, Way::GetOrLoad, Way::WithAnswer, Way::OrStale];
 
 /// A database whose queries return their own numbers.
 #[derive(Clone)]
@@ -63,6 +65,7 @@ fn builder() -> CacheBuilder<usize> {
 struct Service {
     users: LoadingCache<usize>,
     database: Database,
+    key: u32,
 }
 
 impl Service {
@@ -77,26 +80,34 @@ impl Service {
     ) -> Self {
         let database = Database { times: times.into(), options, queries: Arc::default() };
         let users = configure(builder()).loader(database.clone()).refresh_ahead(0.5);
-        Self { users: users.build().unwrap(), database }
+        Self { users: users.build().unwrap(), database, key: 0 }
     }
 
     fn queries(&self) -> usize {
         *self.database.queries.lock().unwrap()
     }
 
+    fn of(&self, key: u32) -> Self {
+        Self { key, ..self.clone() }
+    }
+
     async fn read(self, way: Way) -> Option<usize> {
-        let Self { users, database } = self;
+        let Self { users, database, key } = self;
+        let key = if key == 0 { "ann".to_owned() } else { key.to_string() };
         match way {
-            Way::ReadThrough => users.read_through("ann", || database.clone().query()).await.ok(),
-            Way::GetOrLoad => users.get_or_load("ann", || database.query()).await.ok(),
+            Way::ReadThrough => users.read_through(key, || database.clone().query()).await.ok(),
+            Way::ReadThroughWith => {
+                users.read_through_with(key, |load| Loader::load(&database, load)).await.ok()
+            }
+            Way::GetOrLoad => users.get_or_load(key, || database.query()).await.ok(),
             Way::WithAnswer => {
                 let load = async move |load| Loader::load(&database, load).await;
-                users.get_or_load_with("ann", load).await.ok()
+                users.get_or_load_with(key, load).await.ok()
             }
             Way::OrStale => {
-                Some(users.get_or_load_stale("ann", || database.query()).await.ok()?.value)
+                Some(users.get_or_load_stale(key, || database.query()).await.ok()?.value)
             }
-            Way::Fetch => users.fetch("ann").await.ok(),
+            Way::Fetch => users.fetch(key).await.ok(),
         }
     }
 
@@ -194,6 +205,80 @@ async fn slow_load_fills_the_cache_although_every_caller_gives_up() {
         assert!(service.users.get("ann").is_some(), "{times:?}");
         assert_eq!(service.queries(), queries, "{times:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn steadily_slow_query_runs_once_after_its_first_success() {
+    for (way, seconds) in PLAIN.into_iter().flat_map(|way| [7, 20, 100].map(|it| (way, it))) {
+        let service = Service::new(&[seconds * SECOND]);
+        service.traffic(way, 10, MS, HUNG).await;
+        sleep(10 * SECOND).await;
+        let before = service.queries();
+        for key in 1..=5 {
+            assert_eq!(service.of(key).traffic(way, 10, MS, HUNG).await, (0, seconds * SECOND));
+            assert_eq!(service.finding(), None, "{way:?}, {seconds} s");
+        }
+        assert_eq!(service.queries() - before, 5, "{way:?}, {seconds} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_load_among_slow_ones_is_released_and_so_is_the_next() {
+    let service = Service::new(&[20 * SECOND, HUNG, MS, HUNG, MS]);
+    service.clone().read(Way::ReadThrough).await;
+    for (key, seconds) in [(1, 40), (2, 5)] {
+        let _hung = service.of(key).request(Way::ReadThrough, HUNG).await;
+        let waited = service.of(key).traffic(Way::ReadThrough, 3, MS, HUNG).await;
+        assert_eq!(waited, (0, seconds * SECOND + MS));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stall_of_all_keys_adds_at_most_a_tenth_to_the_queries() {
+    for way in PLAIN {
+        let service = Service::new(&[60 * SECOND]);
+        let keys = Vec::from_iter((1..=50).map(|key| service.of(key)));
+        let results = join_all(keys.iter().map(|it| it.traffic(way, 20, SECOND, HUNG))).await;
+        assert!(results.iter().all(|(failures, _)| *failures == 0), "{way:?}");
+        assert!((51..=55).contains(&service.queries()), "{way:?}: {}", service.queries());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn loads_that_all_hang_on_lost_connections_are_restarted_together() {
+    let service = Service::new(&[&[HUNG; 50][..], &[MS]].concat());
+    let keys = Vec::from_iter((1..=50).map(|key| service.of(key)));
+    let results = join_all(keys.iter().map(|it| it.traffic(Way::GetOrLoad, 3, MS, HUNG))).await;
+    assert!(results.iter().all(|&(failures, waited)| failures == 0 && waited < 7 * SECOND));
+    assert_eq!(service.queries(), 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_always_hang_leave_a_hedge_for_another() {
+    let Service { users, .. } = Service::new(&[]);
+    let read = |key: &'static str, time| {
+        let (users, query) =
+            (users.clone(), async move || io::Result::Ok(sleep(time).await).map(|()| 1));
+        tokio::spawn(async move { users.read_through(key, query).await.ok() })
+    };
+    let _hung = ["a", "b"].map(|key| [(); 20].map(|()| read(key, HUNG)));
+    sleep(100 * SECOND).await;
+    let (_hung, waiter) = (read("c", HUNG), read("c", MS));
+    assert_eq!(timeout(36 * SECOND, waiter).await.unwrap().unwrap(), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_load_within_another_delays_it_only_once() {
+    let service = Service::new(&[HUNG, MS]);
+    let page = || {
+        let service = service.clone();
+        tokio::spawn(async move {
+            let load = async || service.clone().read(Way::ReadThrough).await.ok_or(());
+            service.users.read_through("page", load).await
+        })
+    };
+    let (_hung, waiter) = (page(), page());
+    assert_eq!(timeout(6 * SECOND, waiter).await.unwrap().unwrap(), Ok(2));
 }
 
 #[tokio::test(start_paused = true)]

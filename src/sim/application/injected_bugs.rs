@@ -58,5 +58,6 @@ pub(super) fn plan_for(bug: StalenessBug, seed: u64) -> Plan {
             let caches = [CachePlan { has_loader: true, ..CachePlan::default() }; 2];
             Plan { caches, leases: true, has_crowds: true, query_max: 600 * MS, ..plain }
         }
+        _ => plain,
     }
 }

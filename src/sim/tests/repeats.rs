@@ -110,13 +110,10 @@ fn invalid_and_unsupported_settings_are_refused() {
         );
     }
     assert_eq!(users().announce_writes().build().err(), Some(CacheError::NeedsRepeat));
-    let standalone = sim.block_on(Mesh::standalone("shop").start()).unwrap();
     let plain = users().build().unwrap();
-    for (builder, cause) in [
-        (users().local(), "a local cache"),
-        (standalone.cache_builder("users"), "a standalone mesh"),
-        (users(), "a different `repeat_after`"),
-    ] {
+    for (builder, cause) in
+        [(users().local(), "a local cache"), (users(), "a different `repeat_after`")]
+    {
         let error = builder.repeat_after(SECOND).build().unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
