@@ -395,7 +395,8 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
             _ => ticket,
         };
         let value = value.clone();
-        self.open_writes.note_fill(hash);
+        // Any waiter may be polling a shared load, so the current task says nothing about it.
+        self.open_writes.end_load(hash);
         let store = |ticket, meta: EntryMeta<'_>| self.store.fill(ticket, hash, key, value, meta);
         // A rejected fill is not an error: the waiting callers still receive the value.
         let stored = match mode {

@@ -5,7 +5,7 @@ use std::fmt;
 
 use smallvec::SmallVec;
 use weft_cache::flight::Loads as _;
-use weft_cache::{EntryMeta, Ticket};
+use weft_cache::{EntryMeta, NotStored, Ticket};
 use weft_proto::id::KeyHash;
 
 use super::counted::OperationHandle;
@@ -45,6 +45,8 @@ pub struct Reservation<V: Clone + Send + Sync + 'static> {
     kept_tags: Box<[u32]>,
     /// `false` if the key exceeds the length limit, in which case it is not retained.
     is_key_valid: bool,
+    /// Whether the value may be read within an open write of the key.
+    is_private: bool,
 }
 
 impl<V: Clone + Send + Sync + 'static> Reservation<V> {
@@ -55,8 +57,17 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
         let (ticket, hash) = (shared.store.begin_fill(), shared.hash(key));
         shared.store.prefetch_fill(hash);
         let kept_tags = shared.store.tags_to_keep(hash, key);
+        let is_private = shared.is_private(hash);
         // The key is copied last, so that a CPU cache miss on it overlaps with the prefetches.
-        Self { shared, key: InlineKey::from_slice(key), hash, ticket, kept_tags, is_key_valid }
+        Self {
+            shared,
+            key: InlineKey::from_slice(key),
+            hash,
+            ticket,
+            kept_tags,
+            is_key_valid,
+            is_private,
+        }
     }
 
     /// Makes hits on the value count as federation hits.
@@ -84,13 +95,16 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
 
     fn finish(self, value: V, options: Option<&EntryOptions>) -> bool {
         let Self { shared, key, hash, ticket, kept_tags, .. } = &self;
-        if !self.is_key_valid || shared.rejects_values() || shared.is_private(*hash) {
+        let is_private = self.is_private || shared.open_writes.end_load(*hash);
+        if !self.is_key_valid || shared.rejects_values() || is_private {
             // Drop the reservation first: the value's destructor must run last.
             let _value = shared.store.hold(value);
+            if is_private {
+                shared.trace_fill(*hash, NotStored::Overtaken);
+            }
             drop(self);
             return false;
         }
-        shared.open_writes.note_fill(*hash);
         let store =
             |ticket, meta: EntryMeta<'_>| shared.store.fill(ticket, *hash, key, value, meta);
         let stored = shared.with_load_meta((options, kept_tags), (*ticket, *hash), store);

@@ -61,6 +61,10 @@ fn cell(cells: &[Cell; CELLS], KeyHash(hash): KeyHash, step: u8) -> &Cell {
     &cells[(hash as usize).wrapping_add(step.into()) % CELLS]
 }
 
+fn is_own(state: u32) -> bool {
+    state >> TASK_SHIFT == current_task() << TASK_SHIFT >> TASK_SHIFT
+}
+
 impl OpenWrites {
     #[inline]
     pub(crate) fn add(&self, hash: KeyHash, is_local: bool) -> Listed {
@@ -101,16 +105,14 @@ impl OpenWrites {
     /// assumed of the first load as well. Assuming it of all would leave a hot key uncached.
     #[inline]
     pub(crate) fn begin_load(&self, hash: KeyHash) -> bool {
-        let is_suspect = |state: u32| {
-            state & LOADED == 0 || (state ^ current_task() << TASK_SHIFT) >> TASK_SHIFT == 0
-        };
-        self.mark(hash, LOADED, is_suspect)
+        self.mark(hash, LOADED, |state| state & LOADED == 0 || is_own(state))
     }
 
-    /// Records that a loaded value is about to be cached.
+    /// Records that a loaded value is about to be cached. Returns `true` if the current task has an
+    /// open write of the key, which may have begun after the load.
     #[inline]
-    pub(crate) fn note_fill(&self, hash: KeyHash) {
-        self.mark(hash, FILLED, |_| false);
+    pub(crate) fn end_load(&self, hash: KeyHash) -> bool {
+        self.mark(hash, FILLED, is_own)
     }
 
     /// Returns `true` if a value that was loaded during this write may have been cached.

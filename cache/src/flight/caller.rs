@@ -16,7 +16,7 @@ use weft_proto::id::KeyHash;
 
 use super::deadlock::{Recursive, Wait};
 use super::handover::Candidate;
-use super::hedging::{HEDGE_AFTER, RECHECK, pause};
+use super::hedging::{HEDGE_AFTER, pause};
 use super::lead::Lead;
 use super::observer::Observer;
 use super::share::{Arrival, Share};
@@ -332,12 +332,15 @@ where
     fn postpone_hedge(&self, flight: &mut Flight<V>) -> bool {
         let (start, now) = (flight.load.start, self.cache.store().uptime());
         let (age, patience) = (now.saturating_sub(start.at), self.patience());
-        let is_admitted =
-            || C::lacks(HedgeLimit::Budget) || self.cache.flights().hedging.admit(start.id, now);
-        if age >= patience && is_admitted() {
+        flight.terms.overdue_after = if age < patience {
+            patience
+        } else if let Err(wait) = self.cache.flights().hedging.admit(start, now)
+            && !C::lacks(HedgeLimit::Budget)
+        {
+            age + wait
+        } else {
             return false;
-        }
-        flight.terms.overdue_after = if age < patience { patience } else { age + RECHECK };
+        };
         flight.terms.handover = None;
         true
     }

@@ -11,13 +11,14 @@ use std::time::Duration;
 use weft_proto::id::KeyHash;
 
 use super::deadlock::LoadId;
+use super::share::Start;
 
 /// The age at which a load is hedged at the earliest. Few queries behind a request take as long.
 pub const HEDGE_AFTER: Duration = Duration::from_secs(5);
 /// Each further hedge waits twice as long, up to this, to spare a source that is overloaded.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How often the waiters of an overdue load ask for a hedge.
-pub(super) const RECHECK: Duration = Duration::from_secs(1);
+/// The waiters of an overdue load ask for a hedge again after this, or an eighth of the load's age.
+const RECHECK: Duration = Duration::from_secs(1);
 
 /// These primitives are the standard ones even under the test scheduler, because they order nothing
 /// else. A race between the two atomics can only misjudge one load.
@@ -50,21 +51,23 @@ impl Hedging {
         HEDGE_AFTER.max(2 * Duration::from_millis(self.slowest.load(Relaxed)))
     }
 
-    /// Returns `true` if the overdue `load` may be hedged now, and charges that to the budget.
-    pub(super) fn admit(&self, load: LoadId, now: Duration) -> bool {
+    /// Charges a hedge of the overdue `load` to the budget, or returns the time until the next try.
+    pub(super) fn admit(&self, load: Start, now: Duration) -> Result<(), Duration> {
         let mut budget = self.budget();
         // A hedge would gain nothing if it had to wait for a hung load that is nested in it.
-        if budget.proof > Some(load) || LoadId::polled().is_some_and(LoadId::is_hedge) {
-            return true;
+        if budget.proof > Some(load.id) || LoadId::polled().is_some_and(LoadId::is_hedge) {
+            return Ok(());
         }
         // A key's first hedge goes ahead, so that keys which always hang cannot take every turn.
-        let is_due = now + if load.is_hedge() { Duration::ZERO } else { RECHECK } >= budget.next_at;
-        if is_due {
-            let is_new_stall = now > budget.next_at + PAUSE_MAX;
-            budget.hedges = if is_new_stall { 1 } else { budget.hedges.saturating_add(1) };
-            budget.next_at = now + pause(budget.hedges);
+        let head_start = if load.id.is_hedge() { Duration::ZERO } else { RECHECK };
+        let wait = budget.next_at.saturating_sub(now + head_start);
+        if !wait.is_zero() {
+            return Err(wait.min(RECHECK.max(now.saturating_sub(load.at) / 8)));
         }
-        is_due
+        let is_new_stall = now > budget.next_at + PAUSE_MAX;
+        budget.hedges = if is_new_stall { 1 } else { budget.hedges.saturating_add(1) };
+        budget.next_at = budget.next_at.max(now) + pause(budget.hedges);
+        Ok(())
     }
 
     /// Learns from a successful load. The slowest one is forgotten if its key loads faster, as after

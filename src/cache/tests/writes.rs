@@ -36,13 +36,19 @@ fn overlapping_writes_store_only_the_first_to_finish() {
     assert_eq!(fixture.published(), ["ann", "ann"].map(|key| fixture.record(key)));
 }
 
+/// Fills `ann` during a write of it, which takes another thread and a second load.
+fn fill_elsewhere(users: &Cache<u8>, value: u8) -> bool {
+    let fill = || (0..2).any(|_| users.reserve("ann").fill(value));
+    std::thread::scope(|scope| scope.spawn(fill).join().expect("the fill does not panic"))
+}
+
 #[test]
 fn overtaken_write_only_invalidates() {
     let fixture = Fixture::with_queue(8);
     let users = fixture.cache("users");
     let write = users.begin_write("ann").try_now().unwrap();
     fixture.apply_remote("users", "ann");
-    assert!(users.reserve("ann").fill(2), "a fill after the invalidation must be stored");
+    assert!(fill_elsewhere(&users, 2), "a fill after the invalidation must be stored");
     assert_eq!((write.insert(1), users.get("ann")), (Written::Overtaken, None));
     let write = users.begin_write("ann").try_now().unwrap();
     users.invalidate_tag("staff").local().unwrap();
@@ -155,7 +161,7 @@ fn write_finished_after_leaving_is_not_stored() {
     assert_eq!(fixture.published(), [fixture.record("ann")]);
     assert!(queue.is_done(true));
     assert_eq!((late.insert(2), users.get("ann")), (Written::Unpublished, None));
-    assert!(users.reserve("ann").fill(2));
+    assert!(fill_elsewhere(&users, 2));
     drop(later);
     assert_eq!((users.get("ann"), fixture.published(), queue.in_use()), (None, vec![], 0));
 }
@@ -214,11 +220,11 @@ fn standalone_writes_apply_locally() {
 #[test]
 fn write_outliving_last_handle_is_visible_after_reopening() {
     let fixture = Fixture::with_queue(8);
-    let users = fixture.cache("users");
+    let users = fixture.cache::<u8>("users");
     let write = users.begin_write("ann").try_now().unwrap();
     drop(users);
     let users = fixture.cache("users");
-    assert!(users.reserve("ann").fill(1));
+    assert!(fill_elsewhere(&users, 1));
     assert_eq!((write.insert(2), users.get("ann")), (Written::Stored, Some(2)));
 }
 

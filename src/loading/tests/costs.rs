@@ -248,6 +248,7 @@ async fn stall_of_all_keys_adds_at_most_a_tenth_to_the_queries() {
 async fn loads_that_all_hang_on_lost_connections_are_restarted_together() {
     let service = Service::new(&[&[HUNG; 50][..], &[MS]].concat());
     let keys = Vec::from_iter((1..=50).map(|key| service.of(key)));
+    let _hung = join_all(keys.iter().map(|it| it.request(Way::GetOrLoad, HUNG))).await;
     let results = join_all(keys.iter().map(|it| it.traffic(Way::GetOrLoad, 3, MS, HUNG))).await;
     assert!(results.iter().all(|&(failures, waited)| failures == 0 && waited < 7 * SECOND));
     assert_eq!(service.queries(), 100);

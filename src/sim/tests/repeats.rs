@@ -58,7 +58,8 @@ fn every_kind_is_repeated_once_on_every_peer_without_a_record() {
         }
     }
     sim.run_for(40 * SECOND);
-    assert_eq!(sim.node(PeerAt(0)).records_issued(), 8);
+    let announcements = 4;
+    assert_eq!(sim.node(PeerAt(0)).records_issued(), 8 + announcements);
 }
 
 #[test]
