@@ -15,7 +15,7 @@ use crate::bugs::StalenessBug;
 use crate::log;
 use crate::ops::{AckError, Acked, Refusal};
 use crate::publish::{Call, CapacityWait, Outgoing, Portion, Publisher, Publishing};
-use crate::registry::Invalidation;
+use crate::registry::{Invalidation, Repeats};
 use crate::types::PublishError;
 
 /// Several retransmissions, but short enough to spend inside a transaction.
@@ -120,11 +120,8 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     }
 
     /// Counts a write that ends now, if its announcement has stopped protecting it.
-    #[inline]
-    pub(super) fn count_if_late(&self, at: &AnnouncedAt) {
-        if let Some(repeats) = &self.repeats
-            && let at @ 1.. = at.0.load(Relaxed)
-        {
+    pub(super) fn count_if_late(&self, repeats: &Repeats, at: &AnnouncedAt) {
+        if let at @ 1.. = at.0.load(Relaxed) {
             let elapsed = self.registry.time().now().as_nanos().saturating_sub(at);
             let is_late = Duration::from_nanos(elapsed) > repeats.delay;
             repeats.late_writes.fetch_add(is_late.into(), Relaxed);

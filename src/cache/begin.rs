@@ -69,22 +69,21 @@ impl<'a, V: Clone + Send + Sync + 'static, K: Keys<V>> Begin<'a, V, K> {
         self.cache.announces_writes() && !StalenessBug::BeginsUnannounced.is_injected()
     }
 
-    /// Announces a write that has just `begun`, or continues to wait for the acknowledgement.
-    pub(super) fn poll_announced(
-        &mut self,
-        begun: Option<OpenWrite<V, K>>,
-        context: &mut Context<'_>,
-    ) -> Poll<OpenWrite<V, K>> {
-        if let Some(mut write) = begun {
-            // The source cannot change before the caller has the write.
-            write.is_open = false;
-            self.announcing = Some(Box::new(Mutex::new(Box::pin(async move {
-                // A failure is counted and logged.
-                let _ = write.announce().await;
-                write.is_open = true;
-                write
-            }))));
-        }
+    /// Starts to announce a write that has just begun.
+    #[cold]
+    pub(super) fn announce(&mut self, mut write: OpenWrite<V, K>) {
+        // The source cannot change before the caller has the write.
+        write.is_open = false;
+        self.announcing = Some(Box::new(Mutex::new(Box::pin(async move {
+            // A failure is counted and logged.
+            let _ = write.announce().await;
+            write.is_open = true;
+            write
+        }))));
+    }
+
+    #[cold]
+    pub(super) fn poll_announced(&mut self, context: &mut Context<'_>) -> Poll<OpenWrite<V, K>> {
         let announcing = self.announcing.as_mut().expect("invariant: the write has begun");
         let announcing = announcing.get_mut().unwrap_or_else(PoisonError::into_inner);
         let write = ready!(announcing.as_mut().poll(context));

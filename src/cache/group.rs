@@ -38,7 +38,7 @@ pub(super) fn check_group(keys: &[GroupKey]) -> Result<(), PublishError> {
     if len > GROUP_BYTES_MAX {
         return Err(PublishError::GroupBytes { len, max: GROUP_BYTES_MAX });
     }
-    let mut hashes: Vec<u64> = keys.iter().map(|(hash, _)| hash.0).collect();
+    let mut hashes: SmallVec<[u64; 16]> = keys.iter().map(|(hash, _)| hash.0).collect();
     hashes.sort_unstable();
     if hashes.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(PublishError::KeyTwice);
@@ -123,14 +123,14 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginGroupWrite<
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<Self::Done, PublishError>> {
-        if !self.begin.announces() {
-            return Poll::Ready(self.attempt(Portion::Whole));
+        if self.begin.announcing.is_none() {
+            let begun = self.attempt(Portion::Whole);
+            if !self.begin.announces() {
+                return Poll::Ready(begun);
+            }
+            self.begin.announce(begun?.0);
         }
-        let begun = self.begin.announcing.is_none().then(|| self.attempt(Portion::Whole));
-        self.begin
-            .poll_announced(begun.transpose()?.map(|it| it.0), context)
-            .map(GroupWrite)
-            .map(Ok)
+        self.begin.poll_announced(context).map(|write| Ok(GroupWrite(write)))
     }
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
@@ -213,7 +213,7 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
     /// that key. If any key was [overtaken](Written::Overtaken), nothing is stored and all keys are
     /// removed. Other peers remove the keys atomically.
     pub fn insert(self, values: impl IntoIterator<Item = Option<V>>) -> Written {
-        self.insert_with_options(values, &EntryOptions::new())
+        self.insert_with_options(values, EntryOptions::NONE)
     }
 
     /// Like [`insert`](Self::insert), with a time to live, tags or leases for all values.

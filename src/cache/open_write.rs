@@ -1,6 +1,8 @@
 //! What every write does between its beginning and its end, whether it has one key or several.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 
 use weft_cache::Ticket;
 use weft_proto::id::KeyHash;
@@ -116,7 +118,9 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
         self.is_open = false;
         let (shared, keys): (&Shared<V>, _) = (&self.shared, &self.keys);
         keys.propagate(shared);
-        shared.count_if_late(&self.announced_at);
+        if let Some(repeats) = &shared.repeats {
+            shared.count_if_late(repeats, &self.announced_at);
+        }
         let mut priority = Priority::Normal;
         if let Some(admitted) = &self.admitted {
             keys.listed().for_each(|(hash, _)| shared.count_write(admitted, hash, value_bytes));
@@ -163,17 +167,21 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> Drop for OpenWrite<V, K> {
 }
 
 /// Waits for the `confirmation` of a write that has ended, if it needs one.
-pub(super) async fn confirmed(
+#[inline]
+pub(super) fn confirmed(
     written: Written,
     confirmation: Option<Confirmation>,
     span: Span,
-) -> Result<Written, Unconfirmed> {
-    let result = match confirmation {
-        None => Ok(()),
-        Some(_) if written == Written::Unpublished => {
-            Err(Unconfirmed::because(PublishError::Closed))
-        }
-        Some(confirmation) => confirmation.await,
-    };
-    result.map(|()| written).inspect_err(|error| span.fail(error))
+) -> impl Future<Output = Result<Written, Unconfirmed>> + Send {
+    let mut wait = confirmation.map(|confirmation| -> Confirmation {
+        Box::pin(async move {
+            let closed = Err(Unconfirmed::because(PublishError::Closed));
+            let result = if written == Written::Unpublished { closed } else { confirmation.await };
+            result.inspect_err(|error| span.fail(error))
+        })
+    });
+    poll_fn(move |context| match &mut wait {
+        None => Poll::Ready(Ok(written)),
+        Some(wait) => wait.as_mut().poll(context).map_ok(|()| written),
+    })
 }

@@ -87,10 +87,11 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'_, V, K> {
     /// the other errors.
     #[inline]
     pub fn try_now(mut self) -> Result<Write<V>, PublishError> {
-        if !self.begin.announces() {
-            return self.attempt(Portion::Whole);
+        let begun = self.attempt(Portion::Whole);
+        if self.begin.announces() {
+            begun.iter().for_each(|write| write.0.announce_now());
         }
-        self.attempt(Portion::Whole).inspect(|write| write.0.announce_now())
+        begun
     }
 
     /// Begins the write, blocking the thread while the publish queue is full.
@@ -108,7 +109,7 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'_, V, K> {
 impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginWrite<'_, V, K> {
     type Done = Write<V>;
 
-    #[inline]
+    #[inline(always)]
     fn attempt(&mut self, _portion: Portion) -> Result<Write<V>, PublishError> {
         let (begin, key) = (&mut self.begin, self.key.as_ref());
         check_key(key)?;
@@ -131,11 +132,14 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginWrite<'_, V
 
     #[inline]
     fn poll_attempt(&mut self, context: &mut Context<'_>) -> Poll<Result<Write<V>, PublishError>> {
-        if !self.begin.announces() {
-            return Poll::Ready(self.attempt(Portion::Whole));
+        if self.begin.announcing.is_none() {
+            let begun = self.attempt(Portion::Whole);
+            if !self.begin.announces() {
+                return Poll::Ready(begun);
+            }
+            self.begin.announce(begun?.0);
         }
-        let begun = self.begin.announcing.is_none().then(|| self.attempt(Portion::Whole));
-        self.begin.poll_announced(begun.transpose()?.map(|it| it.0), context).map(Write).map(Ok)
+        self.begin.poll_announced(context).map(|write| Ok(Write(write)))
     }
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
@@ -228,7 +232,7 @@ impl<V: Clone + Send + Sync + 'static> Keys<V> for OneKey {
             shared.note_cascade();
             shared.store.remove_dependents(self.hash, shared.publisher.dependents(self.hash));
             shared.repeat_later(false, Invalidation::Cascade(self.hash));
-        } else {
+        } else if shared.repeats.is_some() {
             shared.repeat_later(false, Invalidation::Keys(&[self.hash.0]));
         }
     }
@@ -367,6 +371,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// # Errors
     ///
     /// The future fails with [`Unconfirmed`] if an immediate write is not confirmed in time.
+    #[inline]
     pub fn commit(
         self,
         value: V,
@@ -385,11 +390,12 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// # Errors
     ///
     /// The future fails with [`Unconfirmed`] if an immediate write is not confirmed in time.
+    #[inline]
     pub fn commit_value(
         self,
         value: V,
     ) -> impl Future<Output = Result<Written, Unconfirmed>> + Send + use<V> {
-        self.commit(value, &EntryOptions::new())
+        self.commit(value, EntryOptions::NONE)
     }
 
     /// Also invalidates the entries that depend on this key, on all peers, when the write ends.

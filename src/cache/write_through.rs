@@ -55,13 +55,17 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// - [`WriteError::Publish`] if the write could not begin. `change` was not called.
     /// - [`WriteError::Source`] if `change` failed. The key was invalidated on all peers.
     /// - [`WriteError::Unconfirmed`] if the write succeeded but other peers did not confirm it.
-    pub async fn write_through<K, F, L, E>(&self, key: K, change: F) -> Result<V, WriteError<E>>
+    pub fn write_through<K, F, L, E>(
+        &self,
+        key: K,
+        change: F,
+    ) -> impl Future<Output = Result<V, WriteError<E>>>
     where
         K: AsRef<[u8]>,
         F: FnOnce() -> L,
         L: Future<Output = Result<V, E>>,
     {
-        self.write_through_or_cancel(key, change, |_| false).await
+        self.write_through_or_cancel(key, change, |_| false)
     }
 
     /// Like [`write_through`](Self::write_through), but [cancels](Write::cancel) the write if

@@ -126,8 +126,12 @@ impl OpenWrites {
     #[inline]
     fn mark(&self, hash: KeyHash, flag: u32, test: impl Fn(u32) -> bool) -> bool {
         let Some(cells) = self.cells.get() else { return false };
-        let is_crowded = cell(cells, hash, 0).displaced.load(Relaxed) > 0;
-        let probes = (0..if is_crowded { PROBES_MAX } else { 1 }).map(|it| cell(cells, hash, it));
+        let first = cell(cells, hash, 0);
+        let is_crowded = first.displaced.load(Relaxed) > 0;
+        if !is_crowded && first.hash.load(Relaxed) != hash.0 {
+            return false;
+        }
+        let probes = (0..PROBES_MAX).map(|step| cell(cells, hash, step));
         let own = probes.filter(|cell| cell.hash.load(Relaxed) == hash.0);
         let may_be_unlisted = is_crowded && self.unlisted.load(Relaxed) > 0;
         own.fold(may_be_unlisted, |any, cell| test(cell.state.fetch_or(flag, Relaxed)) || any)
