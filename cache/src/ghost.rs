@@ -12,6 +12,8 @@ const WINDOW_DENOMINATOR: usize = 2;
 const SLOTS_PER_ENTRY: usize = 2;
 /// Time steps per window. At most half the range of the 16-bit timestamps.
 const STEPS: u32 = 1 << 14;
+/// The fewest entries for which `fit` sizes a shard's part, because few keys spread unevenly.
+const FITTED_ENTRIES_MIN: usize = 8;
 
 /// The ghost cache of one shard.
 ///
@@ -21,10 +23,12 @@ pub(super) struct Ghost {
     /// Allocated on the first eviction. While allocation fails, every key is treated as new.
     slots: Option<Zeroed<u32>>,
     slot_count: usize,
-    evictions: u64,
+    pub(super) evictions: u64,
     /// Evictions per time step.
     step: u64,
     window: u16,
+    /// The number of entries for which `fit` chose the size and the step, or 0.
+    fitted: usize,
 }
 
 impl Ghost {
@@ -34,7 +38,22 @@ impl Ghost {
         // The cast is lossless: the value is at most `STEPS`.
         let window = (window / step).max(1) as u16;
         let slot_count = (SLOTS_PER_ENTRY * capacity).next_multiple_of(2);
-        Self { slots: None, slot_count, evictions: 0, step: step as u64, window }
+        Self { slots: None, slot_count, evictions: 0, step: step as u64, window, fitted: 0 }
+    }
+
+    /// Makes this one of the `shards` parts of a ghost cache for `entries`, which share a clock.
+    ///
+    /// Forgets all keys if that number has changed by half. In a table that is far too large, old
+    /// keys would stay until their timestamps wrapped around and looked recent again.
+    #[cold]
+    pub(super) fn fit(&mut self, entries: usize, shards: usize) {
+        let size = entries.max(FITTED_ENTRIES_MIN * shards);
+        if size.abs_diff(self.fitted) > self.fitted / 2 {
+            let slot_count = SLOTS_PER_ENTRY * ((size + size / 2) / shards);
+            *self = Self { slot_count, fitted: size, ..Self::new(size) };
+        }
+        // The cast is lossless: the value is at most one and a half times `STEPS`.
+        self.window = ((entries * WINDOW_NUMERATOR / WINDOW_DENOMINATOR) as u64 / self.step) as u16;
     }
 
     /// Records an eviction, overwriting the older of the hash's two candidate slots.

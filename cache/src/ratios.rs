@@ -44,14 +44,27 @@ impl CacheStats {
     /// Returns twice the capacity if at least 5% of all lookups were
     /// [capacity misses](Self::capacity_misses), and otherwise `None`.
     ///
-    /// `None` does not prove that the cache is large enough, because that counter is a lower bound
-    /// and ignores the weight limit.
+    /// `None` does not prove that the cache is large enough, because that counter is a lower bound.
+    /// A cache with a weight limit also returns `None` if its capacity suffices for twice its
+    /// entries; see [`suggested_max_weight`](Self::suggested_max_weight).
     #[must_use]
     pub fn suggested_capacity(&self) -> Option<u64> {
-        let threshold = self.lookups().div_ceil(LOOKUPS_PER_CAPACITY_MISS);
         let doubled = self.capacity.saturating_mul(2).min(CAPACITY_MAX as u64);
-        (threshold > 0 && self.capacity_misses >= threshold && doubled > self.capacity)
-            .then_some(doubled)
+        let is_limit = self.weight_max.is_none() || self.entries > self.capacity / 2;
+        (self.is_too_small() && is_limit && doubled > self.capacity).then_some(doubled)
+    }
+
+    /// Returns twice the weight limit if at least 5% of all lookups were
+    /// [capacity misses](Self::capacity_misses) and the entries weigh more than half of the limit,
+    /// and otherwise `None`.
+    #[must_use]
+    pub fn suggested_max_weight(&self) -> Option<u64> {
+        self.weight_max.filter(|max| self.is_too_small() && self.weight > max / 2)?.checked_mul(2)
+    }
+
+    const fn is_too_small(&self) -> bool {
+        let threshold = self.lookups().div_ceil(LOOKUPS_PER_CAPACITY_MISS);
+        threshold > 0 && self.capacity_misses >= threshold
     }
 
     const fn lookups(&self) -> u64 {

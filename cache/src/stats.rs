@@ -27,12 +27,11 @@ pub struct CacheStats {
     /// Hits on a value that was written in another region, and was pushed or replicated to this
     /// one. A subset of [`hits`](Self::hits).
     pub federation_hits: u64,
-    /// Fills of a key that had recently been evicted, which a larger capacity might have avoided. A
-    /// subset of [`fills`](Self::fills).
+    /// Fills of a key that had recently been evicted, which a larger capacity or weight limit
+    /// might have avoided. A subset of [`fills`](Self::fills).
     ///
     /// This is a lower bound. The cache remembers only the keys that it evicted soon after storing
-    /// them, for 1.5 times as many evictions as its capacity. A cache that reaches its weight limit
-    /// well before its capacity remembers none.
+    /// them, for 1.5 times as many evictions as it has entries.
     pub capacity_misses: u64,
     /// Current number of keys that exceed the threshold of their [`HotTtl`](crate::HotTtl), whether
     /// or not they are cached.
@@ -100,6 +99,8 @@ pub struct CacheStats {
     pub leases_refused: u64,
     /// Total weight of the entries, or 0 if the cache has no weigher.
     pub weight: u64,
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub(crate) weight_max: Option<u64>,
     /// Removed values whose `Drop` has not run yet, for value types whose `Drop` runs application
     /// code. While this backlog is too large, the cache stores no new values.
     pub leaving: u64,
@@ -190,6 +191,7 @@ impl CacheStats {
             hot_keys: _,
             stale,
             weight,
+            weight_max: _,
             leaving,
             overflows,
             patterns_widened,

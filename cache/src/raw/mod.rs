@@ -21,7 +21,7 @@ mod prefetch;
 mod retired;
 mod zeroed;
 
-pub(super) use bucket::{Bucket, Fingerprint, SLOTS, Word};
+pub(super) use bucket::{Bucket, Fingerprint, MARK_MAX, SLOTS, Word};
 pub(super) use freeing::FreeLists;
 pub(super) use node::{Header, NodeRef, OwnedNode};
 pub use prefetch::prefetch;

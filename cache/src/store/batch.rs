@@ -5,8 +5,9 @@
 
 use weft_proto::id::KeyHash;
 
-use super::{SHARDS_MAX, Store};
+use super::Store;
 use crate::fence::FenceSeq;
+use crate::shard::SHARDS_MAX;
 use crate::sync::INTERLEAVED;
 
 /// Smallest batch that is sorted by shard. In smaller batches, few hashes share a shard.

@@ -47,11 +47,10 @@ use crate::pattern::Pattern;
 use crate::policy::{KeyPolicy, Policies, Times};
 use crate::raw::{Bucket, FreeLists, Garbage, Header, NoMemory, OwnedNode, Zeroed};
 use crate::settings::{CAPACITY_MAX, Settings};
-use crate::shard::{Shard, WriteContext, buckets_for};
+use crate::shard::{Search, Shard, Weight, WriteContext, buckets_for, shards_for};
 use crate::stats::{CacheStats, LoadCounters};
-use crate::sync::atomic::Ordering::Relaxed;
-use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
-use crate::sync::{Guard, Home, INTERLEAVED, Mutex, MutexGuard, PoisonError, pin, thread_index};
+use crate::sync::atomic::{AtomicBool, AtomicU32};
+use crate::sync::{Guard, Home, Mutex, MutexGuard, PoisonError, pin, thread_index};
 use attached_keys::AttachedKeys;
 use group::GroupSeqLock;
 use ownership::Incoming;
@@ -66,13 +65,6 @@ pub use push::Replacement;
 pub use received::KeyRemoval;
 #[cfg(all(test, not(feature = "interleaved")))]
 pub(crate) use sweep::FREE_INTERVAL;
-
-/// Number of shards in a large store. Several times the number of concurrent writers, to keep
-/// contention low.
-const SHARDS_MAX: usize = if INTERLEAVED { 2 } else { 64 };
-/// Minimum capacity of a shard. Hashes are not spread perfectly evenly, so smaller shards cause
-/// more evictions before the store is full (a few percent at 1,000 entries per shard).
-const SHARD_ENTRIES_MIN: usize = if INTERLEAVED { 2 } else { 1_024 };
 
 /// The writer-side state of a table, with one lock for each range of buckets.
 type Shards<V> = Box<[CachePadded<Mutex<Shard<V>>>]>;
@@ -102,10 +94,7 @@ pub struct Store<V> {
     groups: CachePadded<GroupSeqLock>,
     /// Padded, because the event loop writes it for every batch that it receives.
     coherence: CachePadded<CoherenceCounters>,
-    /// Total weight of all entries.
-    weight: CachePadded<AtomicU64>,
-    /// Round-robin cursor that selects the shard to evict from when the store is overweight.
-    eviction_cursor: AtomicU64,
+    weight: CachePadded<Weight>,
     settings: Settings<V>,
     /// Whether a hit has shortened an entry's life, which the deadlines of sweeps do not reflect.
     is_expiry_advanced: AtomicBool,
@@ -125,8 +114,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Returns [`NoMemory`] if the address space cannot be reserved.
     pub fn new(mut settings: Settings<V>) -> Result<Self, NoMemory> {
         let capacity = settings.capacity.clamp(1, CAPACITY_MAX);
-        let wanted = (capacity / SHARD_ENTRIES_MIN).clamp(1, SHARDS_MAX);
-        let count = 1 << wanted.ilog2();
+        let count = shards_for(capacity);
         let shard_capacity = capacity / count;
         let (primary, stride) = buckets_for(shard_capacity);
         let weight_max = settings.weigher.as_ref().map(|(_, max)| *max);
@@ -157,8 +145,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             counters: LookupCounters::new(),
             groups: CachePadded::default(),
             coherence: CachePadded::default(),
-            weight: CachePadded::new(AtomicU64::new(0)),
-            eviction_cursor: AtomicU64::new(0),
+            weight: CachePadded::new(Weight::new(weight_max.unwrap_or(0), count)),
             settings,
             is_expiry_advanced: AtomicBool::new(false),
             usage: AtomicU32::new(0),
@@ -494,8 +481,9 @@ impl<V: Send + Sync + 'static> Store<V> {
     pub fn stats(&self) -> CacheStats {
         let capacity = self.capacity() as u64;
         let (hits, misses) = self.counters.hits_and_misses();
-        let weight = self.weight.load(Relaxed);
+        let weight = self.weight.total();
         let mut stats = CacheStats { capacity, hits, misses, weight, ..CacheStats::default() };
+        stats.weight_max = self.settings.weigher.as_ref().map(|(_, max)| *max);
         // A lookup that races with an invalidation can be counted as a federation hit and then miss.
         stats.federation_hits = self.counters.federation_hits().min(hits);
         if let Some(adaptive) = self.adaptive.get() {
@@ -663,26 +651,22 @@ impl<V: Send + Sync + 'static> Store<V> {
             // One heavy entry can evict many light ones. If that surplus did not shrink, later
             // insertions would replace its nodes with heavy ones.
             self.free_lists.free_one(thread, &self.garbage);
-            self.enforce_weight(self.shard_of(hash));
+            self.enforce_weight(hash);
         }
         self.reclaim_if_due();
     }
 
     /// Evicts entries until the total weight is within the limit.
     ///
-    /// Shards are visited round-robin, so there is no per-shard limit. The entry just stored in
-    /// `written_shard` is evicted last.
+    /// There is no limit per shard. The entry just stored under `written` is evicted last.
     #[inline]
-    fn enforce_weight(&self, written_shard: usize) {
+    fn enforce_weight(&self, written: KeyHash) {
         let Some((_, max)) = &self.settings.weigher else { return };
-        while self.weight.load(Relaxed) > *max {
-            // The remainder is a shard index, so the cast is lossless.
-            let victim =
-                (self.eviction_cursor.fetch_add(1, Relaxed) % self.shards.len() as u64) as usize;
-            self.with_shard(victim, |shard, context| {
-                if victim != written_shard || shard.len() > 1 {
-                    shard.evict(context);
-                }
+        let mut search = Search::new(&self.weight, written.0);
+        while self.weight.total() > *max {
+            let index = search.next_shard();
+            self.with_shard(index, |shard, context| {
+                search.visit(shard, context, index == self.shard_of(written));
             });
         }
     }
@@ -731,11 +715,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         context: &WriteContext<'_, V>,
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>) -> R,
     ) -> R {
-        let before = context.is_weighted.then(|| shard.weight());
+        let before = context.is_weighted.then(|| self.weight.before_change(shard));
         let result = change(shard, context);
         if let Some(before) = before {
-            // A decrease wraps around, which gives the correct sum.
-            self.weight.fetch_add(shard.weight().wrapping_sub(before), Relaxed);
+            self.weight.after_change(shard, before);
         }
         result
     }

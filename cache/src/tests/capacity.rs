@@ -225,6 +225,43 @@ fn capacity_misses_count_only_fills_of_evicted_keys() {
 }
 
 #[test]
+fn advice_names_the_limit_that_binds() {
+    let advice = |weight_max, keys| {
+        let store = weighted_store(weight_max);
+        for number in (0..4).flat_map(|_| 0..keys) {
+            if store.get(hash_of(number), b"k").is_none() {
+                store.try_fill(store.begin_fill(), hash_of(number), b"k", 10);
+            }
+        }
+        (store.stats().suggested_capacity(), store.stats().suggested_max_weight())
+    };
+    assert_eq!(advice(10_000, 1_500), (None, Some(20_000)));
+    assert_eq!(advice(20_000, 1_500), (None, None));
+    assert_eq!(advice(80_000, 12_000), (Some(20_000), Some(160_000)));
+    assert_eq!(advice(1_000_000, 12_000), (Some(20_000), None));
+}
+
+#[test]
+fn weight_limit_evicts_the_entry_just_stored_last() {
+    for weight_max in [1, 2, 3, 50] {
+        let store = weighted_store(weight_max);
+        for step in 0..2_000 {
+            let (hash, random) = (hash_of(hash_of(step).0 % 20), hash_of(!step).0);
+            let weight = 1 + (random % weight_max) as u32;
+            store.put(hash, b"k", weight);
+            assert_eq!(store.peek_cloned(hash, b"k"), Some(weight), "{step} of {weight_max}");
+            assert!(store.stats().weight <= weight_max);
+            store.get(hash_of((random >> 32) % 20), b"k");
+        }
+        store.check_invariants();
+    }
+    // Keys with one hash cannot be told apart, but must not exceed the limit either.
+    let store = weighted_store(10);
+    (0..20_u8).for_each(|key| store.put(hash_of(1), &[key], 6));
+    assert_eq!((store.len(), store.stats().weight), (1, 6));
+}
+
+#[test]
 fn hottest_keys_are_live_and_ordered_by_hits() {
     let store = store(10_000);
     (0..200_u8).for_each(|key| store.put(hash_of(key.into()), &[key], ()));

@@ -1,8 +1,11 @@
 //! Compares the eviction policy with LRU and LFU on a trace whose access pattern changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::{StoreExt, hash_of, store};
+use crate::settings::Weigher;
+use crate::{Settings, Store, TimeSource};
 
 const CAPACITY: usize = 1_000;
 const PHASE_REQUESTS: u64 = 30_000;
@@ -82,4 +85,50 @@ fn hit_ratio_on_a_mixed_trace_beats_lfu_and_lru() {
     assert!(overall(weft) > overall(lru), "{table}");
     // Eviction does not match the better policy in every phase. These floors bound the gaps.
     assert!(weft[1] > 0.9 * lru[1] && weft[2] > 0.75 * lfu[2], "{table}");
+}
+
+/// Returns a store in which `CAPACITY` entries of weight 100 fit.
+fn weighted_store(capacity: usize) -> Store<u32> {
+    let weigher: Weigher<u32> = Arc::new(|_, &weight| weight);
+    let weigher = Some((weigher, 100 * CAPACITY as u64));
+    Store::new(Settings { capacity, weigher, ..Settings::new(TimeSource::default()) }).unwrap()
+}
+
+/// Returns `true` on a hit, and otherwise stores `weight` as the value.
+fn request(store: &Store<u32>, key: u64, weight: u32) -> bool {
+    let is_hit = store.get(hash_of(key), b"k").is_some();
+    assert!(is_hit || store.try_fill(store.begin_fill(), hash_of(key), b"k", weight));
+    is_hit
+}
+
+#[test]
+fn hit_ratio_under_max_weight_is_within_a_point_of_a_counted_store() {
+    let counted = store(CAPACITY);
+    let expected = replay(|key| request(&counted, key, 0));
+    // Both limits bind, and then only the weight: in one shard, in four, and in 64 sparse ones.
+    for capacity in [CAPACITY, 2 * CAPACITY, 5 * CAPACITY, 100 * CAPACITY] {
+        let weighted = weighted_store(capacity);
+        let ratios = replay(|key| request(&weighted, key, 100));
+        let is_close = (0..4).all(|phase| ratios[phase] > expected[phase] - 0.01);
+        assert!(is_close, "capacity {capacity}: {ratios:.4?}, but {expected:.4?} by count");
+        weighted.check_invariants();
+    }
+}
+
+#[test]
+fn hit_ratio_under_max_weight_resists_scans_with_varied_weights() {
+    let scan: fn(u64) -> u64 = |index| if index % 2 == 0 { KEYS + index } else { zipf(index) };
+    let cycle: fn(u64) -> u64 = |index| index % (CAPACITY as u64 * 3 / 2);
+    for (name, key_at) in [("scan", scan), ("cycle", cycle)] {
+        let ratio = |store: &Store<u32>| {
+            let weight = |key| 1 + (hash_of(key << 32).0 % 199) as u32;
+            let keys = (0..2 * PHASE_REQUESTS).map(key_at);
+            let hits = keys.filter(|&key| request(store, key, weight(key))).count();
+            hits as f64 / (2 * PHASE_REQUESTS) as f64
+        };
+        // The weights average 100, so both stores have room for as many entries.
+        let (by_weight, by_count) =
+            (ratio(&weighted_store(100 * CAPACITY)), ratio(&store(CAPACITY)));
+        assert!(by_weight > by_count - 0.01, "{name}: {by_weight:.4}, but {by_count:.4} by count");
+    }
 }

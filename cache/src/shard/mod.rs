@@ -11,7 +11,9 @@
 //! which makes the policy follow recency when the working set drifts.
 //!
 //! The queue identifies slots by their contents and skips those that have changed, so removing an
-//! entry does not touch the queue.
+//! entry does not touch the queue. `weight` extends the policy to stores that are limited by weight.
+
+mod weight;
 
 use std::collections::VecDeque;
 use std::{iter, ptr};
@@ -24,8 +26,17 @@ use super::raw::{
     Bucket, Fingerprint, Garbage, NodeRef, OwnedNode, RetiredNodes, SLOTS, Word, prefetch_for_write,
 };
 use super::removal::RemovalCause;
-use crate::sync::Guard;
+use crate::sync::{Guard, INTERLEAVED};
+use weight::Shared;
 
+pub(super) use weight::{Search, Weight};
+
+/// Number of shards in a large store. Several times the number of concurrent writers, to keep
+/// contention low.
+pub(super) const SHARDS_MAX: usize = if INTERLEAVED { 2 } else { 64 };
+/// Minimum capacity of a shard. Hashes are not spread perfectly evenly, so smaller shards cause
+/// more evictions before the store is full (a few percent at 1,000 entries per shard).
+const SHARD_ENTRIES_MIN: usize = if INTERLEAVED { 2 } else { 1_024 };
 /// The probationary queue holds `1 / PROBATION_DIVISOR` of the capacity.
 const PROBATION_DIVISOR: usize = 20;
 /// Target number of entries per primary bucket. At this load, one bucket in twenty overflows its
@@ -57,6 +68,8 @@ const GHOST_RATE_WINDOW: u32 = 64;
 const NEAR_MISS_RATE_MAX: u32 = GHOST_RATE_SCALE / 16;
 /// Near misses are rarer than ghost hits, and need a longer window.
 const NEAR_MISS_WINDOW: u32 = 256;
+/// One step of `queue_clock`, which leaves the lowest byte for a slot.
+const TICK: u32 = 1 << u8::BITS;
 
 /// Per-shard statistics, updated under the shard's lock.
 #[derive(Clone, Copy, Default)]
@@ -90,7 +103,8 @@ struct Probationer {
     hash: u64,
     /// A shard has at most 2^24 buckets. The narrow types keep the element at three words.
     bucket: u32,
-    slot: u8,
+    /// The `queue_clock` at which the element was queued, plus the slot.
+    time_and_slot: u32,
 }
 
 /// The state outside the shard's lock that a writer needs.
@@ -119,6 +133,12 @@ pub(super) struct Shard<V> {
     pub(super) counts: Counts,
     probation: VecDeque<Probationer>,
     probation_max: usize,
+    /// Advances by [`TICK`] for each queued element, and wraps around.
+    queue_clock: u32,
+    /// New entries skip probation while the shard has fewer entries than this.
+    spare_below: usize,
+    /// A ghost hit is a near miss if fewer evictions than this have followed its own.
+    near_miss_age: u64,
     ghost: Ghost,
     /// Moving average of the fraction of insertions that were ghost hits.
     ghost_hit_rate: u32,
@@ -133,7 +153,16 @@ pub(super) struct Shard<V> {
     /// Number of overflow buckets in use.
     overflow: usize,
     weight: u64,
+    /// Whether another entry of average weight would exceed the store's weight limit.
+    is_overweight: bool,
+    /// `None` until the store first comes close to its weight limit.
+    shared: Option<Shared>,
     pub(super) deadlines: Deadlines,
+}
+
+/// Returns the number of shards for a store's capacity, which is a power of two.
+pub(super) fn shards_for(capacity: usize) -> usize {
+    1 << (capacity / SHARD_ENTRIES_MIN).clamp(1, SHARDS_MAX).ilog2()
 }
 
 /// Returns the number of primary buckets and the total number of buckets for a shard's capacity.
@@ -155,6 +184,9 @@ impl<V: Send + Sync + 'static> Shard<V> {
         Self {
             probation: VecDeque::new(),
             probation_max,
+            queue_clock: 0,
+            spare_below: capacity - probation_max,
+            near_miss_age: probation_max as u64,
             ghost: Ghost::new(capacity),
             ghost_hit_rate: 0,
             near_miss_rate: 0,
@@ -166,6 +198,8 @@ impl<V: Send + Sync + 'static> Shard<V> {
             primary: buckets_for(capacity).0,
             overflow: 0,
             weight: 0,
+            is_overweight: false,
+            shared: None,
             deadlines: Deadlines::new(),
             retired: RetiredNodes::new(),
             counts: Counts::default(),
@@ -174,10 +208,6 @@ impl<V: Send + Sync + 'static> Shard<V> {
 
     pub(super) const fn len(&self) -> usize {
         self.live
-    }
-
-    pub(super) const fn weight(&self) -> u64 {
-        self.weight
     }
 
     /// Inserts a node, replacing any entry with the same key, and evicts if the shard is full.
@@ -220,8 +250,9 @@ impl<V: Send + Sync + 'static> Shard<V> {
                 word: bucket.word(position.slot),
                 hash,
                 bucket: position.bucket as u32,
-                slot: position.slot as u8,
+                time_and_slot: self.queue_clock | position.slot as u32,
             });
+            self.queue_clock = self.queue_clock.wrapping_add(TICK);
         }
         self.enforce_capacity(context);
     }
@@ -408,7 +439,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// Returns `true` if the free capacity exceeds the probationary queue's share, in which case
     /// new entries skip probation.
     const fn has_spare_capacity(&self) -> bool {
-        self.live + self.probation_max < self.capacity
+        self.live < self.spare_below
     }
 
     /// Returns `true` if a new entry was evicted too early and should go straight to the main set.
@@ -419,23 +450,29 @@ impl<V: Send + Sync + 'static> Shard<V> {
     fn should_readmit(&mut self, context: &WriteContext<'_, V>, hash: u64) -> bool {
         let age = self.ghost.take(hash);
         let (is_ghost_hit, is_near_miss) =
-            (age.is_some(), age.is_some_and(|age| age < self.probation_max as u64));
+            (age.is_some(), age.is_some_and(|age| age < self.near_miss_age));
         self.counts.ghost_hits += u64::from(is_ghost_hit);
         self.ghost_hit_rate = smoothed(self.ghost_hit_rate, is_ghost_hit, GHOST_RATE_WINDOW);
         self.near_miss_rate = smoothed(self.near_miss_rate, is_near_miss, NEAR_MISS_WINDOW);
-        let is_thrashing = self.ghost_hit_rate > GHOST_RATE_THRASHING && self.live > self.capacity;
+        let is_thrashing = self.ghost_hit_rate > GHOST_RATE_THRASHING
+            && (self.live > self.capacity || self.is_overweight);
         is_ghost_hit && !(is_thrashing && self.main_len > 0 && self.skip_referenced(context))
     }
 
-    /// Advances the hand to the next main entry. If that entry is referenced, skips it and returns
-    /// `true`. Every second skipped entry is aged.
+    /// Advances the hand to the next main entry, which must exist. If that entry is referenced,
+    /// skips it and returns `true`. Every second skipped entry is aged.
     fn skip_referenced(&mut self, context: &WriteContext<'_, V>) -> bool {
-        for _ in 0..HAND_BUCKETS_MAX {
+        loop {
             let Position { bucket: index, slot } = self.hand;
             let bucket = &context.buckets[index];
             if let Some(slot) = bucket.main_slots_from(slot).next() {
                 let mark = bucket.mark(slot);
                 if mark == 0 {
+                    if self.live <= self.capacity {
+                        // An eviction by weight would look in another shard.
+                        self.counts.evictions += 1;
+                        self.take(context, bucket, slot, RemovalCause::Evicted);
+                    }
                     return false;
                 }
                 self.aged_last = !self.aged_last;
@@ -445,7 +482,6 @@ impl<V: Send + Sync + 'static> Shard<V> {
             }
             self.hand = self.next_bucket();
         }
-        false
     }
 
     const fn next_bucket(&self) -> Position {
@@ -457,8 +493,8 @@ impl<V: Send + Sync + 'static> Shard<V> {
         &mut self,
         context: &WriteContext<'d, V>,
     ) -> Option<(&'d Bucket<V>, usize)> {
-        let Probationer { word, bucket, slot, .. } = self.probation.pop_front()?;
-        let (bucket, slot) = (&context.buckets[bucket as usize], usize::from(slot));
+        let Probationer { word, bucket, time_and_slot, .. } = self.probation.pop_front()?;
+        let (bucket, slot) = (&context.buckets[bucket as usize], (time_and_slot % TICK) as usize);
         (bucket.word(slot) == word && !bucket.is_main(slot)).then_some((bucket, slot))
     }
 
