@@ -1,4 +1,4 @@
-//! Formats integers, strings, UUIDs and tuples as keys, with the text of `python/src/key.rs`.
+//! Formats values as keys, with the text of `python/src/key.rs`.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -21,7 +21,8 @@ thread_local! {
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Converts an integer, string, UUID or tuple to a key, for any method that takes one.
+/// Converts an integer, string, UUID, option or tuple to a key, for any method that takes one.
+/// [`KeyParts`] adds your own types.
 ///
 /// A cached function of the Python package has the same key for the same arguments, and
 /// `weft invalidate` takes the same text.
@@ -31,7 +32,9 @@ thread_local! {
 /// | Integer, `bool` | `42`, `-1`, `true` |
 /// | String | As is, but `\N`, which is Python's `None`, becomes `\\N`, and so on |
 /// | `Uuid`, with the feature `uuid` | Lowercase with hyphens |
+/// | `None`, `Some(value)` | `\N`, and the text of `value`. `Some(None)` is thus the same key as `None`. |
 /// | Tuple | Its parts joined by `:`, with a backslash before each `:` and `\` within a part |
+/// | `()` | Empty, as for a function without arguments. Within a tuple, `\\tuple()`. |
 ///
 /// A key of up to 128 bytes needs no allocation. A longer one reuses the buffer of the last long
 /// key that its thread dropped, so repeated hits do not allocate either.
@@ -47,6 +50,23 @@ thread_local! {
 /// assert_eq!(users.get("acme:42"), Some("Ada"));
 /// # Ok(()) }
 /// ```
+///
+/// To invalidate all tuples with the same first parts, end the prefix with an empty string. A
+/// string on its own is not escaped, so it may not be a prefix of those keys.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let mesh = weft::Mesh::standalone("shop").start().await?;
+/// use weft::key;
+///
+/// let (users, tenant) = (mesh.cache::<&str>("users")?, "https://a");
+/// users.reserve(key((tenant, 7))).fill("Ada"); // https\://a:7
+/// users.invalidate_prefix(key(tenant)).await?; // https://a
+/// assert_eq!(users.get(key((tenant, 7))), Some("Ada"));
+/// users.invalidate_prefix(key((tenant, ""))).await?; // https\://a:
+/// assert_eq!(users.get(key((tenant, 7))), None);
+/// # Ok(()) }
+/// ```
 #[inline]
 #[must_use]
 pub fn key(value: impl ToKey) -> KeyText {
@@ -59,22 +79,64 @@ pub fn key(value: impl ToKey) -> KeyText {
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct KeyText(SmallVec<[u8; INLINE_BYTES_MAX]>);
 
-/// The types that [`key`] accepts: integers, `bool`, strings, UUIDs, tuples of two to eight of
-/// these, and references to them.
+/// The types that [`key`] accepts: integers, `bool`, strings, UUIDs, `()`, types that implement
+/// [`KeyParts`], options and tuples of two to eight of these, and references to them.
 ///
 /// The trait is sealed, because every peer must derive the same text.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be part of a cache key",
-    note = "pass an integer, a string or a tuple of them, such as the fields of this value",
+    note = "pass an integer, a string or a tuple of them, or implement `weft::cache::KeyParts`",
     note = "a `Uuid` needs the feature `uuid` of weft-mesh"
 )]
 pub trait ToKey: Format {}
+
+/// Lets [`key`] accept an application's type, by naming the values that identify it.
+///
+/// The type has the text of those values. Within a tuple, each of them is one part. Values that
+/// differ must have different parts, so begin the parts of an enum with a name for the variant.
+///
+/// # Examples
+///
+/// ```
+/// use weft::cache::{KeyParts, ToKey};
+///
+/// struct UserId(u64);
+///
+/// impl KeyParts for UserId {
+///     fn key_parts(&self) -> impl ToKey {
+///         self.0
+///     }
+/// }
+///
+/// struct Profile {
+///     user: UserId,
+///     language: Option<String>,
+/// }
+///
+/// impl KeyParts for Profile {
+///     fn key_parts(&self) -> impl ToKey {
+///         (&self.user, &self.language)
+///     }
+/// }
+///
+/// assert_eq!(weft::key(UserId(42)).to_string(), "42");
+/// let profile = Profile { user: UserId(42), language: Some("en".into()) };
+/// assert_eq!(weft::key(("acme", &profile)).to_string(), "acme:42:en");
+/// ```
+pub trait KeyParts {
+    /// Returns the value, or the tuple of values, that stands for this one in a key.
+    fn key_parts(&self) -> impl ToKey;
+}
 
 mod sealed {
     pub trait Format {
         fn format(&self, out: &mut super::KeyText, is_in_tuple: bool);
     }
 }
+
+/// The parts of a reference. References cannot implement `Format` directly, because an
+/// application may implement `KeyParts` for a reference to its type.
+struct Referent<'a, T: ?Sized>(&'a T);
 
 impl KeyText {
     #[inline]
@@ -161,10 +223,46 @@ impl Format for uuid::Uuid {
     }
 }
 
-impl<T: ToKey + ?Sized> ToKey for &T {}
-impl<T: ToKey + ?Sized> Format for &T {
+impl ToKey for () {}
+impl Format for () {
     fn format(&self, out: &mut KeyText, is_in_tuple: bool) {
-        T::format(self, out, is_in_tuple);
+        if is_in_tuple {
+            out.push("\\\\tuple()");
+        }
+    }
+}
+
+impl<T: ToKey> ToKey for Option<T> {}
+impl<T: ToKey> Format for Option<T> {
+    fn format(&self, out: &mut KeyText, is_in_tuple: bool) {
+        match self {
+            Some(value) => value.format(out, is_in_tuple),
+            None => out.push("\\N"),
+        }
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: KeyParts + ?Sized> ToKey for T {}
+impl<T: KeyParts + ?Sized> Format for T {
+    #[inline]
+    fn format(&self, out: &mut KeyText, is_in_tuple: bool) {
+        self.key_parts().format(out, is_in_tuple);
+    }
+}
+
+impl<T: ToKey + ?Sized> KeyParts for &T {
+    #[inline]
+    fn key_parts(&self) -> impl ToKey {
+        Referent(*self)
+    }
+}
+
+impl<T: ToKey + ?Sized> ToKey for Referent<'_, T> {}
+impl<T: ToKey + ?Sized> Format for Referent<'_, T> {
+    #[inline]
+    fn format(&self, out: &mut KeyText, is_in_tuple: bool) {
+        T::format(self.0, out, is_in_tuple);
     }
 }
 

@@ -88,7 +88,7 @@ pub use self::describe::{Description, Explanation};
 pub use self::flatten::FlattenErr;
 pub use self::group::{BeginGroupWrite, GroupWrite};
 pub use self::handle::Cache;
-pub use self::key_text::{KeyText, ToKey, key};
+pub use self::key_text::{KeyParts, KeyText, ToKey, key};
 pub use self::load::{Loaded, Stale};
 pub(crate) use self::load::{LoaderError, load_request};
 pub use self::push::Versioned;

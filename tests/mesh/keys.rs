@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use uuid::Uuid;
-use weft::cache::ToKey;
+use weft::cache::{KeyParts, ToKey};
 use weft::{EntryOptions, Load, Mesh, key};
 
 thread_local! {
@@ -32,19 +32,66 @@ unsafe impl GlobalAlloc for CountingAllocator {
     }
 }
 
+struct Newtype<T>(T);
+
+impl<T: ToKey> KeyParts for Newtype<T> {
+    fn key_parts(&self) -> impl ToKey {
+        &self.0
+    }
+}
+
 #[test]
 fn key_has_the_text_of_the_released_python_package() {
     let recorded: serde_json::Value =
         serde_json::from_str(include_str!("../compat/03dc0ac/recorded.json")).unwrap();
-    // The arguments of `test_released_key_texts_are_unchanged`. The eighth is Python's `None`.
-    let before: [&dyn ToKey; 7] = [&42, &-1, &"ann", &"zoë", &"a:b", &"a\\b", &"\\N"];
+    // The arguments of `test_released_key_texts_are_unchanged`.
+    let before: [&dyn ToKey; 8] = [&42, &-1, &"ann", &"zoë", &"a:b", &"a\\b", &"\\N", &None::<u8>];
     let after: [&dyn ToKey; 4] = [&true, &false, &Uuid::from_u128(0xABC), &"2024-02-09"];
-    for (at, value) in (0_usize..).zip(before).chain((8..).zip(after)) {
-        assert_eq!(key(value).to_string(), recorded["python_keys"]["{a}"][at]);
-        assert_eq!(key((value, "x/y")).to_string(), recorded["python_keys"]["None"][at]);
+    for (at, value) in before.into_iter().chain(after).enumerate() {
+        for value in [value, &Some(value), &Newtype(value)] {
+            assert_eq!(key(value).to_string(), recorded["python_keys"]["{a}"][at]);
+            assert_eq!(key((value, "x/y")).to_string(), recorded["python_keys"]["None"][at]);
+        }
     }
     assert_eq!(key(-(1_i128 << 70)).to_string(), "-1180591620717411303424");
     assert_eq!(key((String::from("a"), &1_u8, "en")).to_string(), "a:1:en");
+}
+
+#[tokio::test]
+async fn unit_key_has_the_text_of_the_released_python_package() {
+    let recorded: serde_json::Value =
+        serde_json::from_str(include_str!("../compat/714bcfd/recorded.json")).unwrap();
+    // The eleventh argument of `test_released_key_texts_of_further_types_are_unchanged`.
+    assert_eq!(key(((), "x/y")).to_string(), recorded["python_keys"]["None"][10]);
+    let mesh = Mesh::standalone("shop").start().await.unwrap();
+    let settings = mesh.cache::<u32>("settings").unwrap();
+    assert!(settings.reserve(key(())).fill(7));
+    // The key of a function without parameters.
+    assert_eq!(settings.get(""), Some(7));
+    settings.invalidate(key(())).await.unwrap();
+    assert_eq!(settings.get(key(())), None);
+}
+
+#[test]
+fn own_type_has_the_key_of_its_parts() {
+    let page = Newtype((String::from("a:b"), Newtype(7), None::<&str>));
+    assert_eq!(key(&page).to_string(), "a\\:b:7:\\N");
+    assert_eq!(key(("acme", &&page, Some(&page.0.1))).to_string(), "acme:a\\:b:7:\\N:7");
+    let before = ALLOCATIONS.get();
+    assert_eq!(key(&page), key(&page.0));
+    assert_eq!(ALLOCATIONS.get(), before);
+}
+
+#[tokio::test]
+async fn tuple_that_ends_in_an_empty_string_is_the_prefix_of_exactly_its_keys() {
+    let mesh = Mesh::standalone("shop").start().await.unwrap();
+    let users = mesh.cache::<u32>("users").unwrap();
+    let keys = ["https://a", "https://ab", "https://a:7"].map(|tenant| key((tenant, 7)));
+    assert!(keys.iter().all(|key| users.reserve(key).fill(1)));
+    users.invalidate_prefix(key("https://a")).await.unwrap();
+    assert_eq!(keys.each_ref().map(|key| users.get(key)), [Some(1); 3]);
+    users.invalidate_prefix(key(("https://a", ""))).await.unwrap();
+    assert_eq!(keys.each_ref().map(|key| users.get(key)), [None, Some(1), Some(1)]);
 }
 
 #[test]
