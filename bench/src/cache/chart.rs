@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use super::contender::{COPY, WEFT};
+use super::contender::{COPY, WEFT, WEIGHTED};
 use super::hit_ratio;
 use super::results::Results;
 use super::row::{Row, RowKind};
@@ -54,6 +54,7 @@ pub(crate) fn write(results: &Results, directory: &Path) -> anyhow::Result<()> {
     for percent in percents {
         let title = format!("mean hit ratio over traces, capacity {percent} % of distinct keys");
         let mean = hit_ratio::mean(&results.hits, percent).into_iter();
+        let mean = mean.filter(|(name, _)| !WEIGHTED.contains(&name.as_str()));
         let bar = |(name, ratio): (String, f64)| Bar {
             colour: colour(&name),
             value: ratio * 100.0,

@@ -4,6 +4,9 @@
 //! trace's distinct keys. Contenders use a single shard where configurable, so the result reflects
 //! the eviction policy and not the shard balance. The final entry count is reported too, because
 //! some contenders exceed their capacity.
+//!
+//! Weft and moka also run with entries of varied sizes, and a weight limit that suffices for as
+//! many entries of average size. The optimum does not bound those two rows.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,7 +15,7 @@ use std::thread;
 use anyhow::anyhow;
 use serde::Serialize;
 
-use super::contender::{self, Capacity, ContenderSpec, Kind};
+use super::contender::{self, Capacity, ContenderSpec, Kind, WEIGHTED};
 use super::policy;
 use super::trace::Trace;
 use crate::sys;
@@ -85,7 +88,7 @@ pub(crate) fn measure(
     percents: &[f64],
     step: &(dyn Fn(&str) + Sync),
 ) -> anyhow::Result<Vec<ReplayResult>> {
-    let specs: Vec<ContenderSpec<u64, u64>> = contender::all();
+    let specs: Vec<_> = contender::all().into_iter().chain(contender::weighted()).collect();
     let bounded =
         |spec: &ContenderSpec<u64, u64>| matches!(spec.kind, Kind::Weft | Kind::Competitor);
     let (mut results, mut jobs) = (Vec::new(), Vec::new());
@@ -154,7 +157,7 @@ fn replay(
             let mut keys: Vec<u64> = accesses.iter().copied().map(u64::from).collect();
             keys.sort_unstable();
             keys.dedup();
-            (name, hits, Some(cache.resident(&keys)))
+            (name, hits, (!WEIGHTED.contains(&name)).then(|| cache.resident(&keys)))
         }
     };
     let mut done = done.lock().map_err(|_| anyhow!("a worker panicked"))?;
@@ -187,8 +190,8 @@ mod tests {
         let replays = measure(&[trace], &[10.0, 50.0], &|_| {}).expect("replay should succeed");
         assert_eq!(replays.len(), 2);
         for row in &replays {
-            assert_eq!(row.ratios.len(), SIMULATED.len() + 7);
-            for (name, &ratio) in &row.ratios {
+            assert_eq!(row.ratios.len(), SIMULATED.len() + WEIGHTED.len() + 7);
+            for (name, &ratio) in row.ratios.iter().filter(|it| !WEIGHTED.contains(&&**it.0)) {
                 let within_capacity =
                     row.resident.get(name).is_none_or(|&resident| resident <= row.capacity);
                 assert!(!within_capacity || ratio <= row.ratios[OPTIMUM] + 1e-9, "{name}: {row:?}");

@@ -19,6 +19,9 @@ use super::types::{Key, Text, Value};
 /// Long enough that nothing expires during a run, so that only the expiry checks are measured.
 const ONE_DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The mean of [`size_of_entry`].
+const SIZE_MEAN_BYTES: u64 = 4_080;
+
 /// A cache of keys `K` and values `V`.
 pub(crate) trait Contender<K: Key, V: Value>: Sync {
     /// Inserts entries before measurement starts.
@@ -139,6 +142,8 @@ pub(crate) const WITH_TTL: &str = "weft+ttl";
 pub(crate) const WITH_IDLE: &str = "weft+ttl+idle";
 /// Weft with bounded staleness.
 pub(crate) const WITH_MAX_STALENESS: &str = "weft+max_stale";
+/// Weft and moka, limited by the total size of their entries.
+pub(crate) const WEIGHTED: [&str; 2] = ["weft+weight", "moka+weight"];
 /// The upper bound that read throughput is compared with.
 pub(crate) const PLAIN: &str = "HashMap";
 
@@ -199,6 +204,28 @@ pub(crate) fn for_structs<K: Key, V: Value>() -> Vec<ContenderSpec<K, V>> {
     ]
 }
 
+/// Returns the caches whose weight limit suffices for the given number of entries of average size.
+#[must_use]
+pub(crate) fn weighted() -> [ContenderSpec<u64, u64>; 2] {
+    [
+        ContenderSpec { name: WEIGHTED[0], kind: Kind::Weft, build: weft_adapter::weighted },
+        ContenderSpec {
+            name: WEIGHTED[1],
+            kind: Kind::Competitor,
+            build: third_party::moka_weighted,
+        },
+    ]
+}
+
+/// Returns a power of two from 128 bytes to 16 KiB. The traces have no sizes, so this is a hash of
+/// the key, and unrelated to its popularity.
+fn size_of_entry(key: &[u8]) -> u32 {
+    let mix = |hash: u64, &byte| {
+        (hash ^ hash >> 29 ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    };
+    128 << (key.iter().fold(1, mix) >> 61)
+}
+
 /// Returns a description of each contender, for inclusion in the results.
 #[must_use]
 pub(crate) fn legend() -> Vec<(&'static str, &'static str)> {
@@ -218,6 +245,8 @@ pub(crate) fn legend() -> Vec<(&'static str, &'static str)> {
         ("scc::HashIndex", "scc 3; upper bound (no eviction)"),
         (PLAIN, "std::collections::HashMap; upper bound (read-only)"),
         ("driver", "benchmark loop and one key hash; upper bound (no lookup)"),
+        (WEIGHTED[0], "weft::Cache with max_weight; entries of 128 bytes to 16 KiB"),
+        (WEIGHTED[1], "moka with a weigher; entries of 128 bytes to 16 KiB"),
     ]
 }
 

@@ -70,7 +70,13 @@ fn loading_contenders_load_a_key_once() {
 
 #[test]
 fn legend_lists_every_contender() {
-    let names: Vec<&str> = all::<u64, u64>().iter().map(|spec| spec.name).collect();
+    let names: Vec<&str> = all().iter().chain(&weighted()).map(|spec| spec.name).collect();
     let described: Vec<&str> = legend().into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, described);
+}
+
+#[test]
+fn entry_sizes_have_the_stated_mean() {
+    let total: u64 = (0..100_000_u64).map(|key| u64::from(size_of_entry(&key.bytes()))).sum();
+    assert!((total / 100_000).abs_diff(SIZE_MEAN_BYTES) < SIZE_MEAN_BYTES / 100, "{total}");
 }

@@ -5,7 +5,7 @@ use quick_cache::UnitWeighter;
 
 use super::super::hash::BuildWeftHasher;
 use super::super::types::{Key, Value};
-use super::{BuildResult, Capacity, Contender, ONE_DAY};
+use super::{BuildResult, Capacity, Contender, ONE_DAY, SIZE_MEAN_BYTES, size_of_entry};
 
 /// Builds moka's synchronous cache.
 pub(super) fn moka<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
@@ -19,6 +19,14 @@ pub(super) fn moka_with_ttl<K: Key, V: Value>(capacity: Capacity) -> BuildResult
     Ok(Box::new(Moka::<K, V>(
         cache.time_to_live(ONE_DAY).build_with_hasher(BuildWeftHasher::new()),
     )))
+}
+
+/// Builds moka's synchronous cache with a weight limit.
+pub(super) fn moka_weighted(capacity: Capacity) -> BuildResult<u64, u64> {
+    let cache = moka::sync::Cache::builder()
+        .max_capacity(capacity.entries as u64 * SIZE_MEAN_BYTES)
+        .weigher(|key: &u64, _: &u64| size_of_entry(&key.bytes()));
+    Ok(Box::new(Moka::<u64, u64>(cache.build_with_hasher(BuildWeftHasher::new()))))
 }
 
 struct Moka<K: Key, V: Value>(moka::sync::Cache<K::Owned, V, BuildWeftHasher>);

@@ -10,7 +10,10 @@ use weft::{Cache, CacheBuilder, Mesh};
 use super::super::hash::CLUSTER;
 use super::super::types::{Key, Value};
 use super::loading::drive;
-use super::{BuildResult, Capacity, Contender, ONE_DAY};
+use super::{BuildResult, Capacity, Contender, ONE_DAY, SIZE_MEAN_BYTES, size_of_entry};
+
+/// The capacity that the guide sets beside `max_weight`.
+const WEIGHTED_CAPACITY_MIN: usize = 100_000;
 
 /// A Weft cache with the mesh and runtime that it needs.
 struct WeftCache<V: Value> {
@@ -45,9 +48,17 @@ pub(super) fn with_max_staleness<K: Key, V: Value>(capacity: Capacity) -> BuildR
     build(capacity, |builder| builder.max_staleness(ONE_DAY))
 }
 
+/// Builds a cache that reaches its weight limit well before its capacity.
+pub(super) fn weighted(capacity: Capacity) -> BuildResult<u64, u64> {
+    let max = capacity.entries as u64 * SIZE_MEAN_BYTES;
+    let entries = WEIGHTED_CAPACITY_MIN.max(2 * capacity.entries);
+    let weigh = |key: &[u8], _: &u64| size_of_entry(key);
+    build(Capacity { entries, ..capacity }, |builder| builder.max_weight(max, weigh))
+}
+
 fn build<K: Key, V: Value>(
     capacity: Capacity,
-    configure: fn(CacheBuilder<V>) -> CacheBuilder<V>,
+    configure: impl FnOnce(CacheBuilder<V>) -> CacheBuilder<V>,
 ) -> BuildResult<K, V> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     // Relaxed: the counter only needs to return distinct values.
