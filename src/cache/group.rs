@@ -4,7 +4,6 @@
 //! record that other peers apply atomically. Each key is fenced as in a single
 //! [`write`](super::write). If any key was overtaken, no value is stored.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -112,11 +111,13 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginGroupWrite<
         let slot = shared.publisher.try_begin(keys.len())?;
         let ticket = shared.store.begin_fill();
         let kept = keys.iter().flat_map(|(hash, key)| shared.store.tags_to_keep(*hash, key));
+        let mut kept_tags = Vec::from_iter(kept);
         // Descending order puts leases first.
-        let kept_tags = BTreeSet::from_iter(kept).into_iter().rev().collect();
+        kept_tags.sort_unstable_by(|a, b| b.cmp(a));
+        kept_tags.dedup();
         let listed = keys.iter().map(|(hash, _)| shared.open_writes.add(*hash, slot.is_none()));
         let group = Group { listed: listed.collect(), keys };
-        Ok(GroupWrite(begin.open(group, slot, ticket, kept_tags)))
+        Ok(GroupWrite(begin.open(group, slot, ticket, kept_tags.into())))
     }
 
     fn poll_attempt(

@@ -24,8 +24,8 @@ const LAST: usize = ROUNDS.len() - 1;
 /// That falls between their last two rounds, and so precedes the last one of an outer cache.
 const SLOT: u64 = 3 * SECOND / 2;
 const _: () = assert!(ROUNDS[LAST - 1] * SECOND + SLOT < ROUNDS[LAST] * SECOND);
-/// The memory for the writes in doubt of one namespace: about 8,000 hashed keys.
-const BYTES_MAX: usize = 7 << 19;
+/// The memory for the writes in doubt of one namespace: about 12,000 hashed keys.
+const BYTES_MAX: usize = 4 << 20;
 /// Beyond that, the namespace's writes that are dropped within this time become one flush.
 const OVERFLOW_PERIOD: u64 = 10 * SECOND;
 

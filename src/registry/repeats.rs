@@ -21,7 +21,7 @@ use crate::types::Figure;
 /// The distance between due times, which limits the event loop to ten more wake-ups a second.
 pub(crate) const SLOT: Duration = Duration::from_millis(100);
 /// The memory for the items of one cache: up to half a million keys. With the slots themselves and
-/// the [writes in doubt](super::doubts), that is less than 8 MiB.
+/// the [writes in doubt](super::doubts), that is about 8 MiB.
 const BYTES_MAX: usize = 4 << 20;
 /// The allocator's overhead per allocation.
 pub(super) const ALLOCATION_BYTES: usize = 32;

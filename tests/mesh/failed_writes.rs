@@ -65,7 +65,9 @@ async fn overflow_of_failed_writes_spares_other_namespaces() {
     let pages = meshes.each_ref().map(|it| it.cache::<u8>("pages").unwrap());
     assert!(reader.reserve("bob").fill(1) && pages[1].reserve("bob").fill(1));
     (0..100).for_each(|index| drop(writer.begin_write([index; 60_000]).try_now()));
-    drop(pages[0].begin_write("ann").await);
+    for index in 0..12_000 {
+        drop(pages[0].begin_write(weft::key(index)).await);
+    }
     sleep(60 * SECOND).await;
     assert_eq!((reader.get("bob"), pages[1].get("bob")), (None, Some(1)));
 }

@@ -248,6 +248,23 @@ async fn every_load_is_fenced_by_a_repeat() {
 }
 
 #[tokio::test]
+async fn settings_that_cannot_work_together_are_refused() {
+    let mesh = Mesh::standalone("shop").start().await.unwrap();
+    let cases: [(Setting, &str); 6] = [
+        (|it| it.announce_writes(), "needs `repeat_after`"),
+        (|it| ANNOUNCED(it).local(), "a local cache"),
+        (|it| it.max_staleness(SECOND).grace(SECOND), "max_staleness"),
+        (|it| it.max_staleness(SECOND).stale_while_revalidate(true), "max_staleness"),
+        (|it| it.tier(Tier::Async), "push"),
+        (|it| it.policy("a*", Policy::new().tier(Tier::Auto)), "push"),
+    ];
+    for (setting, cause) in cases {
+        let error = setting(mesh.cache_builder("users")).build().unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn blocking_write_waits_for_its_announcement() {
     let peer = || Mesh::builder("shop").bind(([127, 0, 0, 1], 0).into());
     let first = peer().start().await.unwrap();
