@@ -1,5 +1,6 @@
 //! Store client: timeouts, retries and circuit breakers around each store call.
 
+use std::any::TypeId;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::deadline::WRITE_DEADLINE;
 use crate::replica::{self, ReplicaReads, Source};
+use crate::store::requests::Requests;
 use crate::store::{Change, Page, Store, StoreError, Stored};
 
 /// Consecutive failures that open a breaker, and the time until it admits a probe.
@@ -83,6 +85,7 @@ impl<S: Store> DynStore for S {
 /// A store with its circuit breakers and call counters.
 pub(crate) struct StoreClient {
     store: Box<dyn DynStore>,
+    store_type: TypeId,
     fences_writes: bool,
     reads_in_task: bool,
     /// The timeout of each attempt.
@@ -105,6 +108,8 @@ pub(crate) struct Write {
     /// Whether the store may have applied an attempt without the caller learning of it. Only the
     /// caller changes this, and dropping the `Arc` publishes it.
     is_in_doubt: AtomicBool,
+    /// Whether every attempt so far has provably changed nothing. Only the caller uses this.
+    is_harmless: AtomicBool,
     on_end: Option<Box<dyn FnOnce(bool) + Send + Sync>>,
 }
 
@@ -130,8 +135,12 @@ impl Write {
         changes: Arc<[Change]>,
         on_end: impl FnOnce(bool) + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let is_in_doubt = AtomicBool::new(false);
-        Arc::new(Self { changes, is_in_doubt, on_end: Some(Box::new(on_end)) })
+        let (is_in_doubt, is_harmless) = (AtomicBool::new(false), AtomicBool::new(true));
+        Arc::new(Self { changes, is_in_doubt, is_harmless, on_end: Some(Box::new(on_end)) })
+    }
+
+    pub(crate) fn is_harmless(&self) -> bool {
+        self.is_harmless.load(Relaxed)
     }
 }
 
@@ -150,8 +159,9 @@ impl Operation {
 }
 
 impl StoreClient {
-    pub(crate) fn new(store: impl Store, timeout: Duration) -> Self {
+    pub(crate) fn new<S: Store>(store: S, timeout: Duration) -> Self {
         Self {
+            store_type: TypeId::of::<S>(),
             fences_writes: store.fences_writes(),
             reads_in_task: store.reads_in_task(),
             store: Box::new(store),
@@ -277,29 +287,33 @@ impl StoreClient {
             return Some(Err(StoreError::Transient(error.into())));
         };
         let was_in_doubt = write.is_in_doubt.swap(true, Relaxed);
+        let was_harmless = write.is_harmless.swap(false, Relaxed);
         let (respond, response) = oneshot::channel();
         let (client, shared) = (Arc::clone(self), Arc::clone(write));
         tokio::spawn(async move {
             let _permit = permit;
             let deadline = Instant::now().checked_add(limit);
-            let mut attempt =
-                Box::pin(WRITE_DEADLINE.scope(deadline, client.store.write(&shared.changes)));
+            let requests = Requests::new(client.store_type);
+            let attempt = requests.count(client.store.write(&shared.changes));
+            let mut attempt = Box::pin(WRITE_DEADLINE.scope(deadline, attempt));
             let result = timeout(limit, &mut attempt).await.ok();
             // Sending fails if the caller was cancelled, which leaves the write in doubt.
             if result.is_none() && !client.fences_writes {
-                let _ = respond.send(None);
+                let _ = respond.send((None, false));
                 let _ = attempt.await;
             } else {
                 // Release the keys first, so that the caller's next write does not have to wait.
                 drop(attempt);
                 drop(shared);
-                let _ = respond.send(result);
+                let is_harmless = !matches!(result, Some(Ok(()))) && requests.are_harmless();
+                let _ = respond.send((result, is_harmless));
             }
         });
-        let Ok(response) = response.await else {
+        let Ok((response, is_harmless)) = response.await else {
             return Some(Err(StoreError::Permanent("the store implementation panicked".into())));
         };
-        if matches!(response, Some(Ok(()) | Err(StoreError::Permanent(_)))) {
+        write.is_harmless.store(was_harmless && is_harmless, Relaxed);
+        if is_harmless || matches!(response, Some(Ok(()) | Err(StoreError::Permanent(_)))) {
             write.is_in_doubt.store(was_in_doubt, Relaxed);
         }
         response

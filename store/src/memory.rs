@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
-use crate::store::{Change, PAGE_BYTES_MAX, Page, Store, StoreError, Stored};
+use crate::store::{Change, PAGE_BYTES_MAX, Page, Store, StoreError, Stored, requests};
 
 /// A value and its expiry time.
 type Entry = (Stored, Option<Instant>);
@@ -96,6 +96,8 @@ impl Store for MemoryStore {
     }
 
     async fn write(&self, changes: &[Change]) -> Result<(), StoreError> {
+        // Every error precedes the first change, so there is nothing to count.
+        requests::counted_by::<Self>();
         let mut state = self.lock();
         state.remove_expired();
         let (mut added, mut removed) = (0, 0);

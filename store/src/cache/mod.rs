@@ -47,7 +47,7 @@ pub use self::compare::{Compared, Comparison, Difference};
 use self::counts::Counts;
 use self::rows::Rows;
 pub use self::warm_up::{WarmUp, WarmedUp};
-use self::write_behind::Writer;
+use self::write_behind::{Unsaved, Writer};
 use crate::store::{Change, StoreError};
 
 /// A read-through, write-through cache in front of a [`Store`](crate::Store).
@@ -69,11 +69,12 @@ use crate::store::{Change, StoreError};
 ///
 /// # Failed writes
 ///
-/// A write goes to the store first. If that fails, the call returns an error, the key is
-/// invalidated on all peers, and the new value is not cached. After a timeout or lost connection
-/// the store may have applied the write anyway, so the key is invalidated again once the store
-/// responds. With [`owed_writes`](StoredBuilder::owed_writes), writes are queued while the store is
-/// down.
+/// A write goes to the store first. If that fails, the call returns an error, and the new value is
+/// not cached. The old value stays cached if the write was never sent, or if a built-in store
+/// proves that no attempt has changed anything. Otherwise the key is invalidated on all peers.
+/// After a timeout or lost connection the store may have applied the write anyway, so the key is
+/// invalidated again once the store responds. With [`owed_writes`](StoredBuilder::owed_writes),
+/// writes are queued while the store is down.
 ///
 /// # Write order
 ///
@@ -221,7 +222,8 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         let options = tags.into_iter().fold(options, EntryOptions::tag);
         options.check()?;
         let keys: Vec<Vec<u8>> = changes.iter().map(|change| change.key.clone()).collect();
-        // An error drops this, which invalidates the keys.
+        // Beginning may announce the write, which removes the keys on other peers.
+        writer.check(&changes)?;
         let write = cache.begin_write_all(&keys).await?;
         let is_refused = writer.client.is_down();
         if cache.announces_writes() {
@@ -229,13 +231,17 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
             let _ = write.announce().await;
         }
         let saved = match writer.save(changes).await {
-            // Dropped writes are invalidated again, and those of a whole outage could overflow into
-            // flushes. `in_doubt` covers the few that probe the store.
-            Err(error) if is_refused || !error.is_transient() => {
-                drop(write.commit([], &options));
+            Ok(saved) => saved,
+            Err(Unsaved { error, is_harmless }) => {
+                if is_harmless {
+                    write.cancel();
+                } else if is_refused || !error.is_transient() {
+                    // `in_doubt` covers a probe of the store, and an earlier attempt.
+                    drop(write.commit([], &options));
+                }
+                // Otherwise this drops the write, which invalidates the keys now and later.
                 return Err(error.into());
             }
-            result => result?,
         };
         let committed = write.commit(written.into_iter().map(Some), &options);
         match committed.await.map_err(SaveError::Unconfirmed)? {

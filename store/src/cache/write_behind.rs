@@ -44,6 +44,13 @@ pub(super) struct Writer {
     pub(super) in_doubt: InDoubtTracker,
 }
 
+/// A write that was neither stored nor queued.
+pub(super) struct Unsaved {
+    pub(super) error: StoreError,
+    /// Whether the write has provably changed nothing, and never will.
+    pub(super) is_harmless: bool,
+}
+
 #[derive(Default)]
 struct State {
     queue: Queue,
@@ -109,13 +116,19 @@ impl WriteQueue {
 }
 
 impl Writer {
+    /// Fails if [`save`](Self::save) would refuse `changes` at once.
+    pub(super) fn check(&self, changes: &[Change]) -> Result<(), StoreError> {
+        if self.queue.can_fit(changes) { Ok(()) } else { self.client.check_breaker(changes) }
+    }
+
     /// Sends `changes` after all earlier writes of their keys, or queues them.
-    pub(super) async fn save(&self, changes: Vec<Change>) -> Result<Saved, StoreError> {
+    pub(super) async fn save(&self, changes: Vec<Change>) -> Result<Saved, Unsaved> {
         let (changes, start): (Arc<[Change]>, _) = (changes.into(), Instant::now());
         let claims = self.order.claim(&changes);
         let can_queue = self.queue.can_fit(&changes);
         // Counts as in flight until it is queued, so that `wait_until_idle` cannot miss it.
         let write = self.in_doubt.track(&changes, claims.clone());
+        let unsaved = |error| Unsaved { error, is_harmless: write.is_harmless() };
         if !(can_queue && self.queue.contains_any(&changes)) {
             let send = async {
                 self.client.check_breaker(&changes)?;
@@ -128,10 +141,10 @@ impl Writer {
                     return Ok(Saved::Stored);
                 }
                 Err(StoreError::Transient(_)) if can_queue => {}
-                Err(error) => return Err(error),
+                Err(error) => return Err(unsaved(error)),
             }
         }
-        self.queue.push(QueuedWrite::new(changes, claims, start))?;
+        self.queue.push(QueuedWrite::new(changes, claims, start)).map_err(unsaved)?;
         Ok(Saved::Owed)
     }
 

@@ -18,6 +18,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use self::engine::{Engine, KEY_BYTES_MAX, SweepCursor, VALUE_BYTES_MAX, classify};
+use crate::store::requests::{self, Request};
 use crate::store::{Change, Page, Store, StoreError, Stored};
 
 /// Reads that may wait for the disk at the same time.
@@ -104,13 +105,14 @@ impl FileStore {
         }
         let shared = Arc::clone(&self.shared);
         let (caller, _waiting) = oneshot::channel::<()>();
+        let request = Request::begin();
         blocking(move || {
             // The wait for a blocking thread can outlast the caller's timeout.
             if caller.is_closed() {
                 return Err(StoreError::Transient("the call was cancelled".into()));
             }
             if writer.must_reopen {
-                shared.reopen(&mut writer)?;
+                shared.reopen(&mut writer).inspect_err(|_| request.refused())?;
             }
             // This stays set if the engine panics.
             writer.must_reopen = true;
@@ -179,6 +181,7 @@ impl Store for FileStore {
     }
 
     async fn write(&self, changes: &[Change]) -> Result<(), StoreError> {
+        requests::counted_by::<Self>();
         changes.iter().try_for_each(check)?;
         let changes = changes.to_vec();
         self.change(move |engine, cursor| engine.write(&changes, cursor)).await

@@ -52,6 +52,14 @@ pub(super) fn is_denial(error: &RedisError) -> bool {
     has_code(error, "NOPERM") || mentions(error, "unknown command")
 }
 
+/// Returns `true` if the server takes no writes, which it checks before a script or transaction has
+/// changed anything. A [`RedisConnection`](super::RedisConnection) also reports `READONLY` by itself,
+/// but not as a server error.
+pub(super) fn is_write_refusal(error: &RedisError) -> bool {
+    ["MISCONF", "NOREPLICAS", "OOM", "READONLY"].iter().any(|code| has_code(error, code))
+        && error.clone().into_server_errors().is_some()
+}
+
 /// Returns `true` if the server is a replica.
 pub(super) fn is_demotion(error: &RedisError) -> bool {
     has_code(error, "READONLY") || has_code(error, "MASTERDOWN")

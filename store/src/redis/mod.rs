@@ -19,7 +19,7 @@ use redis::{Client, ErrorKind, RedisError, RedisResult, pipe};
 use self::clock::ServerClock;
 pub use self::connection::RedisConnection;
 use self::errors::{has_code, mentions, to_store_error};
-use crate::store::{Change, Page, Store, StoreError, Stored};
+use crate::store::{Change, Page, Store, StoreError, Stored, requests};
 
 /// A store in Redis or a compatible server.
 ///
@@ -37,7 +37,7 @@ use crate::store::{Change, Page, Store, StoreError, Stored};
 /// outcome, the store keeps a key named `{prefix}~weft-fence:…` for an hour, which rejects that
 /// write if it arrives late. A cache's write also carries its deadline on the server's clock,
 /// unless the server denies `TIME`. Reading that clock adds a round trip to the first write,
-/// and to one after a long idle period.
+/// and to one after a long idle period. So does testing the connection after a failed call.
 ///
 /// If the server denies `EVAL`, the store logs a warning and uses transactions. These take two
 /// round trips, run one at a time and have no deadline. `WATCH` rejects a delayed one if any
@@ -65,6 +65,8 @@ struct Shared {
     /// Identifies the server and prefix within this process.
     scope: String,
     is_server_checked: AtomicBool,
+    /// A call has failed transiently or been dropped, so the next write tests the connection first.
+    is_suspect: AtomicBool,
     is_scripting_denied: AtomicBool,
     is_time_denied: AtomicBool,
     is_watch_denied: AtomicBool,
@@ -73,6 +75,15 @@ struct Shared {
     transaction: tokio::sync::Mutex<()>,
     clock: ServerClock,
     manager: Mutex<manager::History>,
+}
+
+/// Sets its flag when dropped.
+struct Suspicion<'a>(Option<&'a AtomicBool>);
+
+impl Drop for Suspicion<'_> {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|flag| flag.store(true, Relaxed));
+    }
 }
 
 impl RedisStore<RedisConnection> {
@@ -137,6 +148,17 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
         [&self.prefix, key].concat()
     }
 
+    /// Runs a call, and makes the connection suspect unless the server has dealt with it.
+    async fn watched<T>(
+        &self,
+        call: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let mut suspicion = Suspicion(Some(&self.shared.is_suspect));
+        let result = call.await;
+        suspicion.0.take_if(|_| !result.as_ref().is_err_and(StoreError::is_transient));
+        result
+    }
+
     /// Checks once that the server holds data and accepts several of the store's keys at a time.
     async fn check_server(&self) -> RedisResult<()> {
         if self.shared.is_server_checked.load(Relaxed) {
@@ -176,16 +198,18 @@ pub(crate) fn escape_glob(bytes: &[u8]) -> Vec<u8> {
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> Store for RedisStore<C> {
     async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
         self.check_server().await.map_err(to_store_error)?;
-        self.read_values(keys).await.map_err(to_store_error)?.into_iter().collect()
+        let read = async { self.read_values(keys).await.map_err(to_store_error) };
+        self.watched(read).await?.into_iter().collect()
     }
 
     async fn write(&self, changes: &[Change]) -> Result<(), StoreError> {
         if changes.is_empty() {
             return Ok(());
         }
+        requests::counted_by::<Self>();
         self.check_server().await.map_err(to_store_error)?;
         self.check_sizes(changes).await?;
-        self.apply(changes).await
+        self.watched(self.apply(changes)).await
     }
 
     async fn scan(

@@ -5,18 +5,22 @@
 //! the highest epoch in a fence key, and rejects writes with a lower one. A write also carries its
 //! caller's deadline, so that it cannot overwrite what another process has written since.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use redis::aio::ConnectionLike;
+use redis::aio::{ConnectionLike, ConnectionManager, MultiplexedConnection};
 use redis::{RedisResult, Value, cmd, from_redis_value, pipe};
 
-use super::RedisStore;
-use super::errors::{foreign_key, has_code, is_demotion, is_denial, is_reply, to_store_error};
+use super::errors::{
+    foreign_key, has_code, is_demotion, is_denial, is_reply, is_write_refusal, to_store_error,
+};
+use super::{RedisConnection, RedisStore};
 use crate::deadline::WRITE_DEADLINE;
+use crate::store::requests::Request;
 use crate::store::{Change, StoreError, Stored};
 
 /// The default `proto-max-bulk-len`, and half the default `client-query-buffer-limit`.
@@ -165,12 +169,20 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
     }
 
     async fn try_apply(&self, changes: &[Change]) -> RedisResult<Outcome> {
-        if self.shared.is_scripting_denied.load(Relaxed) {
-            return self.run_transaction(changes).await;
+        // A connection does not tell whether it has sent a request that fails. If this read fails,
+        // the write was certainly not sent.
+        if self.shared.is_suspect.load(Relaxed) {
+            let probe =
+                cmd("EXISTS").arg(self.key(b"a")).exec_async(&mut self.connection.clone()).await;
+            probe.or_else(|error| if is_denial(&error) { Ok(()) } else { Err(error) })?;
+            self.shared.is_suspect.store(false, Relaxed);
         }
-        match self.run_script(changes).await {
+        if self.shared.is_scripting_denied.load(Relaxed) {
+            return self.counted(self.run_transaction(changes)).await;
+        }
+        match self.counted(self.run_script(changes)).await {
             Err(error) if is_denial(&error) => {
-                let outcome = self.run_transaction(changes).await?;
+                let outcome = self.counted(self.run_transaction(changes)).await?;
                 // Only a write that succeeds shows that scripts in particular are denied.
                 if !changes.is_empty() && matches!(outcome, Outcome::Applied) {
                     self.shared.is_scripting_denied.store(true, Relaxed);
@@ -184,6 +196,25 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
             }
             result => result,
         }
+    }
+
+    /// Runs a script or transaction as a request that may change the store.
+    async fn counted(
+        &self,
+        run: impl Future<Output = RedisResult<Outcome>>,
+    ) -> RedisResult<Outcome> {
+        let request = Request::begin();
+        let result = run.await;
+        // A cluster connection resends a request whose reply was lost, and returns the last reply.
+        let connection: &dyn Any = &self.connection;
+        let sends_once = connection.is::<RedisConnection>()
+            || connection.is::<ConnectionManager>()
+            || connection.is::<MultiplexedConnection>();
+        let is_unapplied = |outcome: &Outcome| !matches!(outcome, Outcome::Applied);
+        if sends_once && result.as_ref().map_or_else(is_write_refusal, is_unapplied) {
+            request.refused();
+        }
+        result
     }
 
     async fn run_script(&self, changes: &[Change]) -> RedisResult<Outcome> {
@@ -281,9 +312,13 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
             Ok(replies) if replies.last() == Some(&Some(Value::Nil)) => Ok(Outcome::Fenced),
             // A full server refuses to queue any command, but runs a plain `DEL`.
             Err(error) if only_deletes && has_code(&error, "OOM") => delete.await,
-            Err(error) if only_deletes && is_denial(&error) => delete.await.inspect(|_| {
-                note_denial(&self.shared.is_transaction_denied, "+multi +exec +hset");
-            }),
+            Err(error) if only_deletes && is_denial(&error) => {
+                // If `MULTI` was denied, the other commands have run.
+                Request::begin();
+                delete.await.inspect(|_| {
+                    note_denial(&self.shared.is_transaction_denied, "+multi +exec +hset");
+                })
+            }
             result => result.map(|_| Outcome::Applied),
         }
     }

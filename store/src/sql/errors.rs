@@ -1,6 +1,6 @@
 //! Classification of database errors by whether a retry can succeed.
 
-use sqlx::error::DatabaseError;
+use sqlx::error::{DatabaseError, ErrorKind};
 
 use crate::store::StoreError;
 
@@ -37,6 +37,15 @@ pub(super) fn to_store_error(error: sqlx::Error) -> StoreError {
         Class::Permanent => StoreError::Permanent(error.into()),
         _ => StoreError::Transient(error.into()),
     }
+}
+
+/// Returns `true` if an error of `COMMIT` proves that it has had no effect: a deferred constraint, a
+/// serialization failure, a deadlock, or SQLite's `BUSY`. Others, such as a shutdown, do not.
+pub(super) fn is_rejected_commit(error: &sqlx::Error) -> bool {
+    error.as_database_error().is_some_and(|error| {
+        error.kind() != ErrorKind::Other
+            || matches!(error.code().as_deref(), Some("40001" | "40P01" | "5"))
+    })
 }
 
 fn classify_database(error: &dyn DatabaseError) -> Class {

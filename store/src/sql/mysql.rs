@@ -9,9 +9,10 @@ use sqlx::{AssertSqlSafe, Executor as _, MySql, MySqlConnection, MySqlPool, Row 
 use super::batch::{Batch, NewRow};
 use super::operations::impl_store;
 use super::param_lists::{ROW_OVERHEAD, impl_statements, split};
-use super::session::{Session, Sessions, Setup};
+use super::session::{Session, Sessions, Setup, commit};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};
+use crate::store::requests::Request;
 
 /// The database's clock, in milliseconds since the Unix epoch.
 const NOW: &str = "CAST(UNIX_TIMESTAMP(NOW(3)) * 1000 AS SIGNED)";
@@ -71,8 +72,9 @@ impl SqlStore<MySqlPool> {
         let default = (options.get_database().unwrap_or_default(), table);
         let (database, name) = table.split_once('.').unwrap_or(default);
         let scope = format!("mysql {host}:{port} {socket:?} {database} {name}");
-        let sessions = Arc::new(Sessions::new(&pool, Some(scope)));
-        Ok(Self { pool, table: table.to_owned(), sessions })
+        let mut sessions = Sessions::new(&pool, Some(scope));
+        sessions.can_roll_back = is_innodb(connection, table).await.unwrap_or(false);
+        Ok(Self { pool, table: table.to_owned(), sessions: Arc::new(sessions) })
     }
 
     async fn commit_batch(
@@ -109,11 +111,14 @@ impl SqlStore<MySqlPool> {
         let restore =
             format!("SET SESSION wait_timeout = {idle}, innodb_lock_wait_timeout = {lock}");
 
+        if !self.sessions.can_roll_back {
+            Request::begin();
+        }
         let mut result = self.send_batch(&mut session.connection, batch, packet_max).await;
         if result.is_ok() {
             session.commit_window = Some(batch.timeout);
-            let commit = AssertSqlSafe(format!("COMMIT; {restore}"));
-            result = session.connection.execute(commit).await.map(drop);
+            let statement = AssertSqlSafe(format!("COMMIT; {restore}"));
+            result = commit(async { session.connection.execute(statement).await.map(drop) }).await;
         }
         if result.is_err() {
             // If this fails, the connection is broken, and the first error is the better one.
@@ -159,6 +164,11 @@ fn delete_from(table: &str) -> String {
 fn has_number(error: &sqlx::Error, number: u16) -> bool {
     let error = error.as_database_error().and_then(|e| e.try_downcast_ref::<MySqlDatabaseError>());
     error.is_some_and(|error| error.number() == number)
+}
+
+async fn is_innodb(connection: &mut MySqlConnection, table: &str) -> sqlx::Result<bool> {
+    let row = connection.fetch_one(AssertSqlSafe(format!("SHOW CREATE TABLE {table}"))).await?;
+    Ok(row.try_get_unchecked::<String, _>(1)?.contains("\n) ENGINE=InnoDB"))
 }
 
 /// Uses `SHOW`, which unlike `information_schema` resolves names exactly as other statements do.

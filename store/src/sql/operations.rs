@@ -69,7 +69,7 @@ macro_rules! impl_store {
                 PAGE_BYTES_MAX, SWEEP_ROWS_MAX, end_of, has_marker, in_order, page, select_marker,
             };
             use super::session::{CALL_TIMEOUT, within};
-            use crate::store::{Change, Page, Store, StoreError, Stored};
+            use crate::store::{Change, Page, Store, StoreError, Stored, requests};
 
             impl SqlStore<Pool<$database>> {
                 async fn is_read_only(
@@ -163,6 +163,7 @@ macro_rules! impl_store {
                     if changes.is_empty() {
                         return Ok(());
                     }
+                    requests::counted_by::<Self>();
                     let batch = Batch::new(changes)?;
                     let mut session = self.sessions.for_write(&self.pool).await?;
                     let commit = self.commit_batch(&mut session, &batch);

@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, PgPool, 
 
 use super::batch::Batch;
 use super::operations::{Row, SWEEP_ROWS_MAX, impl_store, select_marker};
-use super::session::{Session, Sessions, Setup};
+use super::session::{Session, Sessions, Setup, commit};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};
 
@@ -119,7 +119,7 @@ impl SqlStore<PgPool> {
             sqlx::query(delete).bind(deleted).execute(&mut *transaction).await?;
         }
         session.commit_window = Some(batch.timeout);
-        transaction.commit().await
+        commit(transaction.commit()).await
     }
 
     /// Deletes one batch of expired rows, skipping those that a write has locked.

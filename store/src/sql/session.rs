@@ -13,9 +13,10 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::errors::{Class, to_store_error};
+use super::errors::{Class, is_rejected_commit, to_store_error};
 use super::failover::Failover;
 use crate::store::StoreError;
+use crate::store::requests::Request;
 
 /// Ends calls on a silent connection if the caller has no timeout of its own, as in a sweep.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,6 +42,9 @@ pub(super) struct Sessions {
     /// Identifies the database and table within this process.
     pub(super) scope: Option<String>,
     pub(super) failover: Failover,
+    /// `false` if the table's engine may keep the changes of a transaction that fails.
+    #[cfg(feature = "mysql")]
+    pub(super) can_roll_back: bool,
     writers: Semaphore,
     /// Signalled whenever a call has to wait for a connection.
     contention: watch::Sender<()>,
@@ -95,6 +99,8 @@ impl Sessions {
         Self {
             scope,
             failover: Failover::default(),
+            #[cfg(feature = "mysql")]
+            can_roll_back: true,
             writers,
             contention: watch::Sender::new(()),
             is_stalled: AtomicBool::new(false),
@@ -224,6 +230,16 @@ impl<D: Database> Drop for Session<'_, D> {
             release(&mut self.connection);
         }
     }
+}
+
+/// Runs a `COMMIT`, which is the only request of a transaction that can change the table.
+pub(super) async fn commit(statement: impl Future<Output = sqlx::Result<()>>) -> sqlx::Result<()> {
+    let request = Request::begin();
+    let result = statement.await;
+    if result.as_ref().is_err_and(is_rejected_commit) {
+        request.refused();
+    }
+    result
 }
 
 /// Runs `call`, and reports a timeout as an I/O error.

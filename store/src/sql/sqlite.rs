@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Sqlite, SqliteConnecti
 use super::batch::Batch;
 use super::operations::impl_store;
 use super::param_lists::impl_statements;
-use super::session::{Session, Sessions, Setup};
+use super::session::{Session, Sessions, Setup, commit};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};
 
@@ -86,7 +86,7 @@ impl SqlStore<SqlitePool> {
             return Err(error);
         }
         session.commit_window = Some(batch.timeout);
-        transaction.commit().await
+        commit(transaction.commit()).await
     }
 }
 

@@ -8,6 +8,8 @@ use fjall::{Database, KeyspaceCreateOptions};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use weft_store::{Change, FileStore, Store, StoreError, Stored};
 
+use crate::refusals::{cache_with, survives};
+
 fn put(key: &str, len: usize) -> [Change; 1] {
     let value = Stored { bytes: vec![7; len], codec: "raw".into(), ttl: None };
     [Change { key: key.into(), value: Some(value) }]
@@ -70,6 +72,18 @@ async fn file_store_recovers_from_a_full_disk() {
     drop(store);
     let store = FileStore::open(&folder).expect("the journal is intact");
     assert_eq!((len(&store, "kept").await, len(&store, "retried").await), (Some(10_000), Some(5)));
+}
+
+#[tokio::test]
+async fn file_store_keeps_the_key_cached_if_a_write_never_reaches_the_journal() {
+    if !is_isolated("file::file_store_keeps_the_key_cached_if_a_write_never_reaches_the_journal") {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a directory");
+    let users = cache_with(FileStore::open(&folder).expect("an empty directory"), "a b").await;
+    limit_file_size(Some(0));
+    assert!(!survives(&users, "a", "too large").await, "the first attempt used the journal");
+    assert!(survives(&users, "b", "too large").await, "the store could not reopen");
 }
 
 #[test]

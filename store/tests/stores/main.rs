@@ -13,6 +13,7 @@ mod outage;
 mod redis_connect;
 mod redis_errors;
 mod redis_permissions;
+mod refusals;
 mod servers;
 mod sql_errors;
 mod sql_limits;

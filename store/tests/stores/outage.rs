@@ -19,7 +19,7 @@ const WRITERS: usize = 8;
 const KEYS: usize = 50;
 
 /// Returns the duration of the outage: `WEFT_OUTAGE_S` seconds, or 3 by default.
-fn outage() -> Duration {
+pub(crate) fn outage() -> Duration {
     let seconds = std::env::var("WEFT_OUTAGE_S").map(|s| s.parse().expect("a number of seconds"));
     Duration::from_secs(seconds.unwrap_or(3))
 }
@@ -54,10 +54,7 @@ impl Fixture {
     }
 }
 
-async fn open(configure: impl Fn(Builder) -> Builder) -> Fixture {
-    let database = Server::start(Kind::Postgres).await;
-    let pool = PgPoolOptions::new().max_connections(20).acquire_timeout(Duration::from_secs(1));
-    let pool = pool.connect(&database.url()).await.expect("the server is running");
+pub(crate) async fn two_peers() -> [Mesh; 2] {
     let any_port = "127.0.0.1:0".parse().expect("an address");
     let one = Mesh::builder("shop").name("one").bind(any_port).start().await.expect("a free port");
     let seed = one.status().addr.to_string();
@@ -66,6 +63,14 @@ async fn open(configure: impl Fn(Builder) -> Builder) -> Fixture {
     for mesh in &meshes {
         mesh.wait_for(|status| status.joined && status.members_alive == 2).await;
     }
+    meshes
+}
+
+async fn open(configure: impl Fn(Builder) -> Builder) -> Fixture {
+    let database = Server::start(Kind::Postgres).await;
+    let pool = PgPoolOptions::new().max_connections(20).acquire_timeout(Duration::from_secs(1));
+    let pool = pool.connect(&database.url()).await.expect("the server is running");
+    let meshes = two_peers().await;
     let mut caches = Vec::new();
     for mesh in &meshes {
         let store = SqlStore::postgres(pool.clone(), "users").await.expect("a valid table");

@@ -4,6 +4,7 @@ mod atomic;
 mod errors;
 mod faulty;
 mod order;
+mod refusals;
 mod repeats;
 mod replica;
 mod schedule;

@@ -1,5 +1,7 @@
 //! The [`Store`] trait: a key-value backend that is independent of caching.
 
+pub(crate) mod requests;
+
 use std::error::Error;
 use std::future::Future;
 use std::time::Duration;
@@ -65,6 +67,8 @@ impl StoreError {
 ///
 /// All peers that cache a namespace must reach the same store. Test an implementation with
 /// `weft_store::suite`, which requires the `suite` feature.
+///
+/// A cache invalidates the keys of every write that a custom store fails, whatever the error.
 ///
 /// A store that wraps a built-in one should await its calls directly, without spawning a task.
 /// Otherwise the cache cannot tell exactly which values came from a replica, and reloads more.
