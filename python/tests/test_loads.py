@@ -116,6 +116,17 @@ def test_new_caller_does_not_wait_for_an_overdue_load(cache, pool, monkeypatch):
     source.released.set()
 
 
+def test_waiter_without_a_turn_to_hedge_gets_the_overdue_result(cache, pool, monkeypatch):
+    monkeypatch.setattr(_flights, "WAIT_MAX_S", 0)
+    monkeypatch.setattr(_flights, "_POLL_S", 0.01)
+    requests = []
+    monkeypatch.setattr(cache._table.hedges, "take_turn", lambda *it: requests.append(it))
+    calls = start(pool, cache, source := Source(), 1)
+    eventually(lambda: len(requests) > 1)
+    source.released.set()
+    assert [call.result() for call in calls] == [1, 1]
+
+
 def test_recursion_runs_the_function_directly(cache):
     @cache.cached(key="same")
     def depth(left):

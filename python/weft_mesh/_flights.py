@@ -12,8 +12,11 @@ from ._table import Table
 from ._transactions import Reads
 from ._values import MISSING
 
-# Callers stop waiting for a load of this age. It may hang, or need a lock that one of them holds.
+# A load of this age is overdue, unless the cache has slow loads. It may hang, or need a lock that
+# one of its waiting callers holds.
 WAIT_MAX_S = 30.0
+# The interval at which those callers ask whether they may hedge it.
+_POLL_S = 1.0
 
 # The loads in flight, by key, owner and `Reads.has_connection`. Each has a running caller, which
 # bounds their number. Callers with connections have a load of their own: another could be waiting
@@ -42,7 +45,7 @@ class Flight:
         self.slot = (key, owner, self.reads.has_connection())
         self.thread = threading.get_ident()
         self.enclosing = _enclosing.get()
-        self.overdue_at = _native.monotonic() + WAIT_MAX_S
+        self._start_clock()
         self.is_done = False
         # Whether the outcome is only for this flight's own caller.
         self.is_private = False
@@ -106,36 +109,50 @@ class Flight:
         return other in seen
 
     def wait(self, waiter: "Flight") -> None:
-        """Blocks until the flight is done or overdue."""
+        """Blocks until the flight is done or withdrawn for a hedge."""
         # Looked up now, because gevent may have replaced it.
         lock = threading.Lock()
         lock.acquire()
         with self._waking(waiter, lock.release):
-            if not self.is_done:
-                lock.acquire(timeout=self._time_left())
+            while pause := self._next_pause():
+                lock.acquire(timeout=pause)
 
     async def wait_async(self, waiter: "Flight") -> None:
         """Like `wait`. The flight may belong to another thread or event loop."""
         import asyncio  # See `_async`.
 
         loop, event = asyncio.get_running_loop(), asyncio.Event()
-        timer = loop.call_later(self._time_left(), event.set)
-        try:
-            with self._waking(waiter, lambda: loop.call_soon_threadsafe(event.set)):
-                if not self.is_done:
+        with self._waking(waiter, lambda: loop.call_soon_threadsafe(event.set)):
+            while pause := self._next_pause():
+                timer = loop.call_later(pause, event.set)
+                try:
                     await event.wait()
-        finally:
-            timer.cancel()
+                finally:
+                    timer.cancel()
+                event.clear()
 
     def _pass_on(self, heir: "Flight") -> None:
-        heir.overdue_at = _native.monotonic() + WAIT_MAX_S
+        heir._start_clock()
         self.heir = self.flights[self.slot] = heir
         # Its thread may have stopped waiting just now.
         if heir.is_done:
             heir.withdraw()
 
-    def _time_left(self) -> float:
-        return max(0.0, self.overdue_at - _native.monotonic())
+    def _start_clock(self) -> None:
+        self.began_at = _native.monotonic()
+        self._overdue_at = self.began_at + max(WAIT_MAX_S, 2 * self.table.hedges.slowest_s)
+
+    def _next_pause(self) -> float:
+        """Returns how long a caller waits before it asks again, or 0 if it must stop waiting."""
+        if self.is_done:
+            return 0
+        if (now := _native.monotonic()) < self._overdue_at:
+            return self._overdue_at - now
+        is_current = self.flights.get(self.slot) is self
+        if is_current and not self.table.hedges.take_turn(self.slot[0], self.began_at, now):
+            return _POLL_S
+        self.withdraw()
+        return 0
 
     @contextlib.contextmanager
     def _waking(self, waiter: "Flight", waker: Callable[[], object]) -> Iterator[None]:

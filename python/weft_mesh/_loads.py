@@ -137,6 +137,7 @@ class Miss:
         return store.get(self._key, self._owner, MISSING) if store.contains(self._key) else MISSING
 
     def _fill(self, flight: Flight, value: Any) -> Any:
+        self._table.hedges.record_success(self._key, flight.began_at, _native.monotonic())
         flight.reads.add_nearby(self._table)
         flight.stored = stored = encode(self._key, value, copies=self._table.options.copy)
         if stored is MISSING:
@@ -157,8 +158,8 @@ class Miss:
         """Returns what the caller gets from the flight that it has waited for."""
         is_newer, self._has_waited = self._has_waited, True
         if not flight.is_done:
-            flight.withdraw()
-        elif flight.is_private:
+            return self._reread()
+        if flight.is_private:
             self._private_waits += 1
         elif flight.error is not None and (is_newer or not self._tags):
             raise flight.error

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from . import _native, _peer
+from ._hedges import Hedges
 from ._native import MeshError, Peer
 from ._nesting import Producer, Producers
 
@@ -54,6 +55,7 @@ class Table:
         # For each shape of key template: the template, and the name and file of its function.
         self.functions: dict[tuple[str, ...], tuple[Template, str, str]] = {}
         self.producers = Producers(name)
+        self.hedges = Hedges()
         # The monotonic time from which serving an expired value is logged again.
         self.next_warning_at = 0.0
         self._collisions = 0
