@@ -35,6 +35,19 @@ def cache(new_cache):
 
 
 @pytest.fixture
+def doubted(monkeypatch):
+    """Lists the keys of each invalidation that this process will repeat for 36 seconds."""
+    keys, publish = [], weft._table.Change.publish
+
+    def record(change, *, is_in_doubt=False):
+        keys.extend(change.keys if is_in_doubt else ())
+        return publish(change, is_in_doubt=is_in_doubt)
+
+    monkeypatch.setattr(weft._table.Change, "publish", record)
+    return keys
+
+
+@pytest.fixture
 def published(monkeypatch):
     """Lists the keys of each invalidation that this process publishes."""
     keys, publish = [], weft._table.Change.publish

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
-from django.db import connection, connections, transaction
+from django.db import IntegrityError, connection, connections, transaction
 from django.db.models import QuerySet
 from django.test import TestCase
 
@@ -114,6 +114,24 @@ def test_commit_runs_later_callbacks_if_the_mesh_fails(cache, monkeypatch, caplo
         monkeypatch.setattr("weft_mesh._peer.start", lambda: "no socket")
     assert ran
     assert "no socket" in caplog.text
+
+
+def test_commit_that_violates_a_constraint_is_not_in_doubt(name, doubted):
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "CREATE TABLE t (a PRIMARY KEY, b REFERENCES t DEFERRABLE INITIALLY DEFERRED)"
+        )
+
+    def change():
+        with connection.cursor() as cursor:
+            cursor.execute("INSERT INTO t VALUES (1, 2)")
+        rename("new")
+        invalidate_on_commit(name, 1)
+        assert name(1) == "new"
+
+    with pytest.raises(IntegrityError):
+        transaction.atomic(change)()
+    assert (name(1), doubted) == ("old", [])
 
 
 def test_transaction_reads_its_own_write(name):

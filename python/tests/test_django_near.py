@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import pytest
+import redis
 from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.cache import CacheKeyWarning, caches
@@ -312,6 +313,36 @@ def test_write_invalidates_when_the_store_raises(near):
     with interleaved("delete", "k", lambda: 1 / 0), pytest.raises(ZeroDivisionError):
         near.delete("k")
     assert near.get("k") is None
+
+
+@pytest.mark.parametrize("repeat_after", [None, 60])
+def test_write_keeps_the_copies_while_the_store_refuses_connections(
+    tmp_path, doubted, repeat_after
+):
+    keys = [f"k{number}" for number in range(100)]
+    assert weft.ready()
+    with contextlib.ExitStack() as server:
+        url = server.enter_context(redis_server(tmp_path))
+        shared = {"BACKEND": BACKENDS["redis"], "LOCATION": url}
+        near = near_settings(REPEAT_AFTER=repeat_after, TTL=None)
+        with override_settings(CACHES={"default": near, "shared": shared}):
+            caches["default"]._shared.set_many(dict.fromkeys(keys, "old"), None, 1)
+            eventually(lambda: all(is_copied(caches["default"], key) for key in keys))
+            server.close()
+            for key in keys:
+                with pytest.raises(redis.ConnectionError):
+                    caches.create_connection("default").set(key, "new")
+            # The first write may have been sent before the connection broke.
+            assert doubted == [":1:k0"]
+            assert caches["default"].get_many(keys[1:]) == dict.fromkeys(keys[1:], "old")
+
+
+def test_write_probes_the_store_only_after_a_failure(near):
+    with interleaved("delete", "k", lambda: 1 / 0), pytest.raises(ZeroDivisionError):
+        near.delete("k")
+    with spy(caches["shared"], "delete_many") as deletes:
+        near.set("a", 1), near.set("b", 2)
+    assert (deletes.call_count, near.get_many("ab")) == (1, {"a": 1, "b": 2})
 
 
 @only("redis")

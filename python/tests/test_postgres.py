@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from sqlalchemy import create_engine, text
+from sqlalchemy.exc import DBAPIError
 
 import weft_mesh as weft
 from apps.postgres.checker import Exchange, WrongReadError, check
@@ -20,6 +21,7 @@ from apps.postgres.client import SERVICES, SURVIVORS, VICTIM, Client, gunicorn
 from apps.postgres.database import primary_and_standby
 from apps.postgres.protocol import DELAYS_S, ISOLATION_LEVELS, READ_COMMITTED, Key, Request
 from support import eventually
+from weft_mesh.sqlalchemy import invalidate_on_commit
 
 ROUNDS_PER_DELAY = 3
 REQUESTS_PER_CLIENT = 40
@@ -160,6 +162,30 @@ def test_write_through_a_view_is_not_stored(cache, database):
         assert cache.get_or_load("after", lambda: db.scalar(query)) == 1
     engine.dispose()
     assert (cache.get("before"), cache.get("after")) == (0, None)
+
+
+@pytest.mark.xdist_group("sqlalchemy")
+@pytest.mark.parametrize(
+    ("state", "is_in_doubt"), [("23503", False), ("40001", False), ("40003", True), ("57P01", True)]
+)
+def test_failed_commit_is_in_doubt_unless_rejected(cache, database, doubted, state, is_in_doubt):
+    table = f"failing_{state}"
+    database.primary.execute(f"""
+        CREATE TABLE {table} (id int);
+        CREATE FUNCTION {table}() RETURNS trigger LANGUAGE plpgsql AS
+            $$ BEGIN RAISE USING ERRCODE = '{state}'; END $$;
+        CREATE CONSTRAINT TRIGGER fail AFTER INSERT ON {table} INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION {table}()
+    """)
+    port = database.primary.info.port
+    engine = create_engine(f"postgresql+psycopg://weft@127.0.0.1:{port}/postgres")
+    with engine.connect() as db:
+        db.execute(text(f"INSERT INTO {table} VALUES (1)"))
+        invalidate_on_commit(db, cache, "key")
+        with pytest.raises(DBAPIError, match=state):
+            db.commit()
+    engine.dispose()
+    assert doubted == ["key"] * is_in_doubt
 
 
 def random_request(rng, keys, values):

@@ -60,6 +60,14 @@ def test_changing_that_is_cancelled_covers_a_late_commit(new_cache):
     eventually(lambda: cache.get(1), None)
 
 
+def test_changing_is_in_doubt_only_after_an_error_that_leaves_it(cache, doubted):
+    with cache.changing("handled"), contextlib.suppress(sqlite3.IntegrityError):
+        raise sqlite3.IntegrityError
+    with contextlib.suppress(sqlite3.IntegrityError), cache.changing("raised"):
+        raise sqlite3.IntegrityError
+    assert doubted == ["raised"]
+
+
 def test_changing_blocks_that_nest_end_with_the_outer_cache(cache, published):
     with cache.changing("user"), cache.changing("page"), cache.changing("site"):
         cache.invalidate("index")

@@ -24,6 +24,8 @@ _BYPASSES_MAX = 1_000
 # An outer function can be reloaded from an inner one whose change comes later. Each round of a
 # transaction's changes therefore makes one more level of nesting fresh, whatever their order.
 _ROUNDS_MAX = 4
+# The SQLSTATEs of a serialization failure and a deadlock, after which the server has rolled back.
+_ROLLBACK_STATES = ("40001", "40P01")
 
 # Waits until another process has the peer's invalidations.
 Wait = Callable[[Peer], None]
@@ -83,17 +85,22 @@ class Transaction:
             self.pending = {Change(table) for _ in affected for table in affected}
 
     @contextlib.contextmanager
-    def committing(self, wait: Wait) -> Iterator[None]:
-        """Surrounds the commit. Other processes get the changes first, in case this one dies."""
+    def committing(self, wait: Wait, violation: type[Exception]) -> Iterator[None]:
+        """Surrounds the commit. Other processes get the changes first, in case this one dies.
+
+        `violation` is the ORM's exception for a constraint. Its other ones wrap the driver's.
+        """
         if self.pending:
             is_old = any(map(_is_old, self.pending.copy()))
             if peer := self.publish() if is_old else _native.running_peer():
                 wait(peer)
         try:
             yield
-        except BaseException:
-            # The database may still commit.
-            self.publish(is_in_doubt=True)
+        except BaseException as error:
+            state = getattr(error.__cause__, "sqlstate", getattr(error.__cause__, "pgcode", None))
+            if not (isinstance(error, violation) or state in _ROLLBACK_STATES):
+                # The database may still commit.
+                self.publish(is_in_doubt=True)
             raise
 
     def end(self) -> Peer | None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from django.conf import settings
-from django.db import connections
+from django.db import IntegrityError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper
 from django.db.transaction import Atomic, get_connection
@@ -114,7 +114,7 @@ def _forward(original: Callable[..., Any], cursor: CursorWrapper, name: str) -> 
 @around(BaseDatabaseWrapper, "commit")
 def _commit(original: Callable[..., None], connection: BaseDatabaseWrapper) -> None:
     if transaction := vars(connection).get(_STATE):
-        with transaction.committing(_peer.hand_over):
+        with transaction.committing(_peer.hand_over, IntegrityError):
             original(connection)
     else:
         original(connection)

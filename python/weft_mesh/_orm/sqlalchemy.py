@@ -14,6 +14,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, RootTransaction, event
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.pool import _ConnectionFairy
 from sqlalchemy.util import concurrency
 
@@ -240,7 +241,7 @@ def _commit(original: Callable[..., None], root: RootTransaction) -> None:
         if len(session.partners) == 1:
             session.transaction.pending.clear()
     try:
-        with state.transaction.committing(wait):
+        with state.transaction.committing(wait, IntegrityError):
             original(root)
     finally:
         if not root.is_active:

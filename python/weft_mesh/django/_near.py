@@ -31,6 +31,11 @@ from ._shared import Shared, seconds_until
 _IMMUTABLE = frozenset({type(None), bool, int, float, str})
 # Keeps the lifetime of a copy without a deadline or TTL within the range of the clock.
 _LIFETIME_MAX_S = 365 * 86_400
+# Deleted to learn whether a store takes writes. It never has a value.
+_PROBE_KEY = "weft-probe"
+
+# The tables whose store has failed a write of this process, and has not passed a probe since.
+_suspects: set[Table] = set()
 
 
 class NearCache(BaseCache):
@@ -288,6 +293,10 @@ class NearCache(BaseCache):
 
         A block that is known to have changed nothing can empty the yielded list.
         """
+        if self._table in _suspects:
+            # If this raises, the write was never sent, so the copies outlast an outage.
+            self._store.delete_many([_PROBE_KEY])
+            _suspects.discard(self._table)
         keys = None if slots is None else list(filter(_fits, slots))
         changes = [Change(table, keys) for table in self._affected_tables] if keys != [] else []
         if connection := self._connection(for_write=True):
@@ -300,6 +309,7 @@ class NearCache(BaseCache):
         except BaseException as error:
             # After a timeout, the store may still apply the write. These errors are refusals.
             if not isinstance(error, TypeError | ValueError):
+                _suspects.add(self._table)
                 _publish(changes, is_in_doubt=True)
             raise
         finally:
