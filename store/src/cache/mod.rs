@@ -226,17 +226,14 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         writer.check(&changes)?;
         let write = cache.begin_write_all(&keys).await?;
         let is_refused = writer.client.is_down();
-        if cache.announces_writes() {
-            // A failure is counted and logged.
-            let _ = write.announce().await;
-        }
         let saved = match writer.save(changes).await {
             Ok(saved) => saved,
             Err(Unsaved { error, is_harmless }) => {
                 if is_harmless {
                     write.cancel();
                 } else if is_refused || !error.is_transient() {
-                    // `in_doubt` covers a probe of the store, and an earlier attempt.
+                    // `in_doubt` covers a probe of the store, and an earlier attempt. Unlike
+                    // `invalidate`, this does not warn that an immediate write skips its wait.
                     drop(write.commit([], &options));
                 }
                 // Otherwise this drops the write, which invalidates the keys now and later.
