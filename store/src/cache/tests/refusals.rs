@@ -27,8 +27,8 @@ async fn refusal_by_the_breaker_keeps_the_key() {
 async fn refusal_by_the_breaker_is_not_announced() {
     // A blocking task stops the paused clock whenever the test waits for the mesh.
     let stop_clock = || {
-        let (guard, dropped) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || dropped.recv());
+        let (guard, dropped) = tokio::sync::oneshot::channel::<()>();
+        tokio::task::spawn_blocking(move || dropped.blocking_recv());
         guard
     };
     let guard = stop_clock();
