@@ -53,8 +53,8 @@ pub(super) fn is_denial(error: &RedisError) -> bool {
 }
 
 /// Returns `true` if the server takes no writes, which it checks before a script or transaction has
-/// changed anything. A [`RedisConnection`](super::RedisConnection) also reports `READONLY` by itself,
-/// but not as a server error.
+/// changed anything. The `READONLY` that a `RedisConnection` makes up after a request proves
+/// nothing, and is not a server error.
 pub(super) fn is_write_refusal(error: &RedisError) -> bool {
     ["MISCONF", "NOREPLICAS", "OOM", "READONLY"].iter().any(|code| has_code(error, code))
         && error.clone().into_server_errors().is_some()

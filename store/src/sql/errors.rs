@@ -39,8 +39,8 @@ pub(super) fn to_store_error(error: sqlx::Error) -> StoreError {
     }
 }
 
-/// Returns `true` if an error of `COMMIT` proves that it has had no effect: a deferred constraint, a
-/// serialization failure, a deadlock, or SQLite's `BUSY`. Others, such as a shutdown, do not.
+/// Returns `true` if an error of `COMMIT` proves that it has had no effect: a deferred constraint,
+/// a serialization failure, a deadlock, or SQLite's `BUSY`. Others, such as a shutdown, do not.
 pub(super) fn is_rejected_commit(error: &sqlx::Error) -> bool {
     error.as_database_error().is_some_and(|error| {
         error.kind() != ErrorKind::Other
