@@ -6,12 +6,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use super::database::Failure;
 use super::plan::{MS, Plan, SECOND};
-use super::schema::{Kind, Row, Value};
+use super::schema::{Kind, Row, UNCOMMITTED, Value};
 use crate::sim::links::nanos;
 
 /// The documented seconds after which a write with an unknown outcome is published again.
 const REPUBLISHED_AFTER: [u32; 7] = [1, 2, 4, 8, 16, 34, 36];
+/// The documented time for which an overflow of the writes in doubt delays the last of those.
+const OVERFLOW_DELAY: Duration = Duration::from_secs(10);
 
 /// The checker's record of one service.
 #[derive(Debug, Default)]
@@ -42,6 +45,8 @@ pub(super) struct Change {
     pub(super) lands: Option<Duration>,
     /// When the writer had ended or dropped all of its writes and invalidations.
     pub(super) ended: Option<Duration>,
+    /// Unknown also while it runs, and if it was cancelled.
+    pub(super) failure: Option<Failure>,
 }
 
 /// A call's claim, made `at` some time, that a reader has what a writer published before `covers`.
@@ -111,6 +116,9 @@ impl Checker {
 
     pub(super) fn check(&mut self, read: &Read) {
         assert_eq!(read.value.value, read.row, "a read returned another row");
+        if read.value.version == UNCOMMITTED {
+            self.findings.entry("uncommitted").or_insert_with(|| format!("{read:?}"));
+        }
         let finding = self.missed(read).find_map(|change| {
             let (rule, due) = self.deadlines(change, read).find(|&(_, due)| due < read.began)?;
             Some((rule, format!("{}, due at {due:?}", describe(read, change))))
@@ -127,7 +135,9 @@ impl Checker {
 
     /// Returns when the last change is visible to all queries, and its writer has published it.
     pub(super) fn quiet_at(&self) -> Duration {
-        let times = self.changes.iter().map(|it| it.published().max(self.visible(it)));
+        let outermost = self.plan.outermost();
+        let times =
+            self.changes.iter().map(|it| self.published(it, outermost).max(self.visible(it)));
         times.flatten().max().unwrap_or_default()
     }
 
@@ -163,7 +173,8 @@ impl Checker {
             receipts.iter().find(|it| published < it.covers).map(|it| (it.rule, it.at))
         };
         // Without lag, every load after the arrival sees the change.
-        let decisive = change.published().filter(|_| self.plan.lag.is_zero());
+        let published = self.published(change, read.kind);
+        let decisive = published.filter(|_| self.plan.lag.is_zero());
         let is_bounded = writer.region == reader.region && !writer.loses_records;
         let bounded = decisive.zip(self.plan.max_staleness).filter(|_| is_bounded);
         // An entry can be loaded from one that is itself as old as the bound.
@@ -171,26 +182,54 @@ impl Checker {
         let bounded = bounded.map(|(at, bound)| ("max_staleness", at + bound * levels));
         let repeated = self.plan.repeat_after.and_then(|delay| {
             let is_in_time = self.visible(change)? <= change.began + delay;
-            let published = change.announced.filter(|_| is_in_time).or_else(|| change.published());
+            let published = change.announced.filter(|_| is_in_time).or(published);
             let (_, arrived) = arrival(published?)?;
             Some(("repeat_after", arrived.max(reader.opened) + self.repeat_bound()?))
         });
         [decisive.and_then(arrival), bounded, repeated].into_iter().flatten()
     }
-}
 
-impl Change {
-    /// Returns a time by which a running writer has published an invalidation after the commit.
-    fn published(&self) -> Option<Duration> {
-        let (lands, ended) = self.lands.zip(self.ended)?;
+    /// Returns a time by which a running writer has published an invalidation of `kind` after the
+    /// commit, and after that of each entry further in.
+    fn published(&self, change: &Change, kind: Kind) -> Option<Duration> {
+        let (lands, ended) = change.lands.zip(change.ended)?;
         if lands <= ended {
             return Some(ended);
         }
-        // The writer's clock may be 10% fast or slow, and it batches its repeats.
-        let mut delays = REPUBLISHED_AFTER.into_iter().map(|seconds| seconds * SECOND);
-        let delay = delays.find(|&delay| lands <= ended + delay * 9 / 10);
-        Some(ended + delay.expect("commits land within 30 s") * 10 / 9 + 200 * MS)
+        let alone = republished(ended, lands).expect("commits land within 30 s");
+        if self.plan.repeat_bytes.is_some() {
+            return Some(ended + latest(OVERFLOW_DELAY + REPUBLISHED_AFTER[6] * SECOND));
+        }
+        // Each later drop may have restarted the schedule of any of the entries.
+        let drops = self.changes.iter().filter(|it| {
+            (it.writer, it.failure) == (change.writer, Some(Failure::Unknown))
+                && it.rows.start < change.rows.end
+                && change.rows.start < it.rows.end
+        });
+        let drops = drops.filter_map(|it| it.ended).filter(|&dropped| dropped > ended);
+        let last = ended + latest(REPUBLISHED_AFTER[6] * SECOND);
+        let restarted = |time| drops.clone().filter_map(move |dropped| republished(dropped, time));
+        let mut due = restarted(lands).fold(alone, Duration::max).min(last);
+        if drops.clone().any(|dropped| dropped < due) {
+            for _ in 0..self.plan.depth(kind) {
+                let own = republished(ended, due).unwrap_or(last);
+                due = restarted(due).fold(own, Duration::max).min(last);
+            }
+        }
+        Some(due)
     }
+}
+
+/// Returns by when a write that was `dropped` before `time` is published after it, if it still is.
+fn republished(dropped: Duration, time: Duration) -> Option<Duration> {
+    let (age, mut delays) = (time.checked_sub(dropped)?, REPUBLISHED_AFTER.into_iter());
+    let seconds = delays.find(|&seconds| age <= seconds * SECOND * 9 / 10)?;
+    Some(dropped + latest(seconds * SECOND))
+}
+
+/// A writer's clock may be 10% fast or slow, and it batches its repeats.
+fn latest(delay: Duration) -> Duration {
+    delay * 10 / 9 + 200 * MS
 }
 
 fn describe(read: &Read, change: &Change) -> String {

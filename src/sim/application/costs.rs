@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::plan::{LOAD_TIMEOUT, MS, Operation, Plan, SECOND};
-use super::schema::Row;
+use super::schema::{Kind, Row};
 
 /// The documented time for which a hung load without a timeout delays other callers.
 const HUNG_DELAY: Duration = Duration::from_secs(5);
+/// The documented pauses after the successive hedges of one cache. The last one repeats.
+const HEDGE_PAUSES: [u32; 3] = [10, 20, 30];
 
 /// A read of a row through the cache, or a query for it.
 #[derive(Clone, Copy, Debug)]
@@ -29,14 +31,33 @@ pub(super) struct Query {
     pub(super) dropped: Option<Duration>,
 }
 
+/// A run of a loader of the inner cache.
+#[derive(Debug)]
+pub(super) struct Load {
+    call: Call,
+    kind: Kind,
+    /// Whether it began while a load of its key was old enough to be overdue.
+    is_hedge: bool,
+    pub(super) ended: Option<Duration>,
+    pub(super) has_succeeded: bool,
+}
+
+impl Load {
+    /// Returns how long it took, if it has succeeded.
+    fn took(&self) -> Option<Duration> {
+        Some(self.ended.filter(|_| self.has_succeeded)? - self.call.began)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Costs {
     plan: Plan,
     /// The reads in flight, by their beginning.
     reads: BTreeMap<Duration, Call>,
     pub(super) queries: Vec<Query>,
+    pub(super) loads: Vec<Load>,
     /// The number of loads of each service's unchanged keys.
-    loads: BTreeMap<(usize, u8), usize>,
+    unchanged: BTreeMap<(usize, u8), usize>,
     /// The first violation of each rule.
     pub(super) findings: BTreeMap<&'static str, String>,
 }
@@ -55,6 +76,17 @@ impl Costs {
 
     fn is_deployment_around(&self, service: usize) -> bool {
         self.plan.operation == Some(Operation::Deployment) && service < self.plan.peers
+    }
+
+    /// Returns the index of the new load.
+    pub(super) fn begin_load(&mut self, kind: Kind, call: Call) -> usize {
+        let is_hedge = self.loads.iter().any(|it| {
+            it.ended.is_none()
+                && (it.call.service, it.kind, it.call.row) == (call.service, kind, call.row)
+                && it.call.began + HUNG_DELAY * 9 / 10 <= call.began
+        });
+        self.loads.push(Load { call, kind, is_hedge, ended: None, has_succeeded: false });
+        self.loads.len() - 1
     }
 
     /// Checks a read that has returned or was cancelled.
@@ -99,7 +131,7 @@ impl Costs {
                 Some(time) => time,
                 None if has_timeout(query) => LOAD_TIMEOUT,
                 None if owner == Some(read.began) => return None,
-                None => HUNG_DELAY,
+                None => self.hedge_delay(call),
             };
             match dropped.map(|dropped| dropped - call.began) {
                 Some(ran) if ran < time * 9 / 10 && call.began + ran < now => cancelled += ran,
@@ -113,9 +145,25 @@ impl Costs {
         Some(times.iter().rev().take(loads).sum::<Duration>() * 10 / 9 + cancelled + margin)
     }
 
+    /// Returns the documented time within which a hung query is hedged. Only a slow success and
+    /// the hedges of other rows extend it.
+    fn hedge_delay(&self, hung: Call) -> Duration {
+        let loads = self.loads.iter().filter(|it| it.call.service == hung.service);
+        let slow = loads.clone().filter_map(Load::took).filter(|&it| it >= HUNG_DELAY * 9 / 10);
+        let overdue = slow.max().map_or(HUNG_DELAY, |slowest| 2 * slowest);
+        let hedges = loads.filter(|it| it.is_hedge && it.call.row != hung.row);
+        let resumed = hedges.enumerate().map(|(index, hedge)| {
+            let pause = HEDGE_PAUSES[index.min(HEDGE_PAUSES.len() - 1)] * SECOND;
+            let pause = hedge.took().filter(|&it| it < HUNG_DELAY * 9 / 10).unwrap_or(pause);
+            // Waiters ask for the budget once a second.
+            (hedge.call.began + pause + SECOND).saturating_sub(hung.began)
+        });
+        resumed.fold(overdue, Duration::max)
+    }
+
     /// Counts a load of a key that is never written. Only an absence justifies one reload.
     pub(super) fn count_unchanged(&mut self, service: usize, key: u8, now: Duration) {
-        let loads = self.loads.entry((service, key)).or_default();
+        let loads = self.unchanged.entry((service, key)).or_default();
         *loads += 1;
         if *loads > 1 + usize::from(self.plan.operation == Some(Operation::Absence)) {
             let text = format!("at {now:?}, service {service} made load {loads} of the key {key}");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::plan::{CachePlan, MS, Plan, SECOND};
+use super::plan::{CachePlan, Incident, MS, Plan, SECOND};
 use super::schema::Kind;
 use crate::bugs::StalenessBug;
 
@@ -20,6 +20,13 @@ pub const BUGS: &[(&str, StalenessBug)] = &[
     ("ignores-gaps", StalenessBug::IgnoresGaps),
     ("joins-hung-loads", StalenessBug::JoinsHungLoads),
     ("retries-forever", StalenessBug::RetriesForever),
+    ("repeats-each-drop", StalenessBug::RepeatsEachDrop),
+    ("shares-overflow", StalenessBug::SharesOverflow),
+    ("doubts-refusals", StalenessBug::DoubtsRefusals),
+    ("forgets-slow-loads", StalenessBug::ForgetsSlowLoads),
+    ("hedges-every-load", StalenessBug::HedgesEveryLoad),
+    ("shares-uncommitted", StalenessBug::SharesUncommitted),
+    ("begins-unannounced", StalenessBug::BeginsUnannounced),
 ];
 
 /// Returns settings that need the mechanism which `bug` breaks. Requests and faults stay random.
@@ -38,7 +45,9 @@ pub(super) fn plan_for(bug: StalenessBug, seed: u64) -> Plan {
     let lagging =
         |delay: Duration| Plan { repeat_after: Some(delay), lag: delay * 99 / 100, ..plain };
     match bug {
-        StalenessBug::AnnouncesWithoutAck => Plan { repeat_after: Some(100 * MS), ..plain },
+        StalenessBug::AnnouncesWithoutAck | StalenessBug::BeginsUnannounced => {
+            Plan { repeat_after: Some(100 * MS), ..plain }
+        }
         StalenessBug::NoInitialClear => lagging(3 * SECOND),
         StalenessBug::FlushesUnrepeated => {
             Plan { partitions: true, log_age: Some(200 * MS), ..lagging(3 * SECOND) }
@@ -58,6 +67,11 @@ pub(super) fn plan_for(bug: StalenessBug, seed: u64) -> Plan {
             let caches = [CachePlan { has_loader: true, ..CachePlan::default() }; 2];
             Plan { caches, leases: true, has_crowds: true, query_max: 600 * MS, ..plain }
         }
-        _ => plain,
+        StalenessBug::RepeatsEachDrop => Plan::for_incident(Incident::FailingWrites, seed),
+        StalenessBug::SharesOverflow => Plan::for_incident(Incident::Overflow, seed),
+        StalenessBug::DoubtsRefusals => Plan::for_incident(Incident::Outage, seed),
+        StalenessBug::ForgetsSlowLoads => Plan::for_incident(Incident::SlowQueries, seed),
+        StalenessBug::HedgesEveryLoad => Plan::for_incident(Incident::Stall, seed),
+        StalenessBug::SharesUncommitted => Plan { rollbacks: 0.5, ..plain },
     }
 }

@@ -9,9 +9,11 @@ mod costs;
 mod database;
 mod faults;
 mod fleet;
+mod incidents;
 mod injected_bugs;
 mod operations;
 mod plan;
+mod reference;
 mod requests;
 mod schema;
 mod service;
@@ -49,9 +51,10 @@ fn check(plan: Plan, bug: Option<StalenessBug>) -> Vec<String> {
 
 fn run(plan: Plan) -> Fleet {
     let mut fleet = Fleet::start(plan);
-    match plan.operation {
-        Some(operation) => operations::perform(&mut fleet, operation),
-        None => faults::inject(&mut fleet),
+    match (plan.incident, plan.operation) {
+        (Some(incident), _) => incidents::stage(&mut fleet, incident),
+        (None, Some(operation)) => operations::perform(&mut fleet, operation),
+        (None, None) => faults::inject(&mut fleet),
     }
     fleet.settle();
     fleet

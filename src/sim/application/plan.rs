@@ -30,6 +30,8 @@ pub(super) struct Plan {
     pub(super) repeat_after: Option<Duration>,
     /// Whether services that are never killed announce their writes too.
     pub(super) all_announce: bool,
+    /// Whether services call `announce`, instead of relying on `announce_writes`.
+    pub(super) calls_announce: bool,
     pub(super) tags: bool,
     pub(super) dependencies: bool,
     pub(super) leases: bool,
@@ -45,10 +47,14 @@ pub(super) struct Plan {
     pub(super) limits_loads: bool,
     /// Whether crowds of readers miss one key while it or its tag is invalidated.
     pub(super) has_crowds: bool,
+    /// The probability that a transaction reads its own row through the cache, and rolls back.
+    pub(super) rollbacks: f64,
 
     // The database.
     /// The probability that a query is slow, fails or hangs. That happens once per row at most.
     pub(super) trouble: f64,
+    /// The probability that a write fails without committing. Half of those are known to.
+    pub(super) failures: f64,
     /// The age of the oldest state that a query can see: replica lag plus snapshot age.
     pub(super) lag: Duration,
     pub(super) query_max: Duration,
@@ -62,7 +68,7 @@ pub(super) struct Plan {
     pub(super) slews: bool,
     pub(super) log_age: Option<Duration>,
     pub(super) queue_records: usize,
-    /// A lower limit for the queues of repeats.
+    /// A lower limit for the queues of repeats, and for the writes in doubt.
     pub(super) repeat_bytes: Option<usize>,
     /// Whether the first peer lacks `repeat_after`, and is the only one that jobs can reach.
     pub(super) has_released_peer: bool,
@@ -70,6 +76,8 @@ pub(super) struct Plan {
     pub(super) cuts_links: bool,
     /// Replaces the random faults of the network and of processes.
     pub(super) operation: Option<Operation>,
+    /// Replaces those faults and the random requests.
+    pub(super) incident: Option<Incident>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +90,40 @@ pub(super) enum Operation {
     Restart,
     /// A server is cut off while processes come and go, and logs evict their records.
     Absence,
+}
+
+/// Trouble with the database, on a healthy network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Incident {
+    /// The writes of a hot key fail about once a second, with unknown outcomes.
+    FailingWrites,
+    /// The writes of one key fail so often that they would not fit in memory separately.
+    Flood,
+    /// The failed writes of another namespace exceed their memory limit.
+    Overflow,
+    /// Failed writes commit late, while some of their nested entries fail again without the others.
+    LateCommits,
+    /// The database refuses all queries and writes.
+    Outage,
+    /// The database responds to no query for a while.
+    Stall,
+    /// The queries for some rows always take longer than a load may before it is hedged.
+    SlowQueries,
+    /// One query never returns.
+    Hang,
+}
+
+impl Incident {
+    pub(super) const ALL: [Self; 8] = [
+        Self::FailingWrites,
+        Self::Flood,
+        Self::Overflow,
+        Self::LateCommits,
+        Self::Outage,
+        Self::Stall,
+        Self::SlowQueries,
+        Self::Hang,
+    ];
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -101,6 +143,10 @@ impl Plan {
         if plan.peers == PEERS_MAX {
             return plan;
         }
+        // These seeds are even, and so have no `repeat_after`.
+        if seed % 8 == 6 {
+            return Self::for_incident(*rng.pick(&Incident::ALL), seed);
+        }
         let plan = Self {
             limits_loads: rng.chance(0.25),
             has_crowds: rng.chance(0.3),
@@ -109,7 +155,45 @@ impl Plan {
             ..plan
         };
         let operation = *rng.pick(&[CutLink, Deployment, Restart, Absence]);
-        if rng.chance(0.2) { plan.with_operation(operation) } else { plan }
+        let plan = if rng.chance(0.2) { plan.with_operation(operation) } else { plan };
+        Self {
+            calls_announce: rng.chance(0.4),
+            rollbacks: *rng.pick(&[0.0, 0.0, 0.2]),
+            failures: *rng.pick(&[0.0, 0.0, 0.3]),
+            ..plan
+        }
+    }
+
+    /// Leaves out the faults and settings that justify queries which a plain cache does not make.
+    pub(super) fn for_incident(incident: Incident, seed: u64) -> Self {
+        use Incident::{FailingWrites, Flood, Hang, LateCommits, Overflow};
+        use Kind::{Page, Summary, User};
+        let mut rng = Draw::new(seed.rotate_left(16) ^ 2);
+        let kinds: &[&[Kind]] = match incident {
+            LateCommits => &[&[User, Page], &[User, Summary, Page]],
+            Hang => &[&[User], &[User, Summary], &[User, Page]],
+            _ => &[&[User]],
+        };
+        let overflows =
+            matches!(incident, Flood | Overflow) || incident == LateCommits && rng.chance(0.3);
+        Self {
+            seed,
+            incident: Some(incident),
+            kinds: kinds[rng.below(kinds.len())],
+            caches: [CachePlan { has_loader: rng.chance(0.3), ..CachePlan::default() }; 2],
+            tags: rng.chance(0.35),
+            writes_attach: rng.chance(0.3),
+            holds_invalidations: true,
+            query_max: MS,
+            commit_max: 20 * MS,
+            peers: 3,
+            regions: 1,
+            // A query takes its time on the service's clock, but true time in the reference.
+            slews: matches!(incident, FailingWrites | LateCommits) && rng.chance(0.5),
+            queue_records: 1_024,
+            repeat_bytes: overflows.then_some(4_096),
+            ..Self::default()
+        }
     }
 
     /// Removes the other faults, which would justify reloads.
@@ -164,6 +248,7 @@ impl Plan {
             dependencies: rng.chance(0.5),
             leases: rng.chance(0.15),
             writes_attach: rng.chance(0.3),
+            calls_announce: true,
             holds_invalidations: seed % 5 >= 3,
             rebuilds: rng.chance(0.7),
             cancellation: *rng.pick(&[0.0, 0.1, 0.3]),
@@ -181,6 +266,10 @@ impl Plan {
             has_released_peer: repeats && rng.chance(0.25),
             ..Self::default()
         }
+    }
+
+    pub(super) fn outermost(&self) -> Kind {
+        self.kinds[self.kinds.len() - 1]
     }
 
     /// Returns the number of entries between one of this kind and the database.

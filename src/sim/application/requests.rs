@@ -65,10 +65,10 @@ pub(super) async fn serve(service: Arc<Service>) {
 
 /// Reads the hot rows whenever records arrive, as heavy traffic would at a far higher cost.
 async fn rebuild(service: Arc<Service>) {
-    let (mut batches, kinds) = (service.mesh.watch_batches(), service.context.plan.kinds);
+    let (mut batches, kind) = (service.mesh.watch_batches(), service.context.plan.outermost());
     while batches.next().await.is_some() && service.is_serving.load(Relaxed) {
         while batches.try_next().is_some() {}
-        let (kind, end) = (kinds[kinds.len() - 1], rows_end(service.context.now()));
+        let end = rows_end(service.context.now());
         for row in (end - RECENT_ROWS..end).filter(|&row| service.peek(kind, row).is_none()) {
             let reader = Arc::clone(&service);
             service.mesh.runtime().spawn(async move { reader.read(kind, row).await });

@@ -11,7 +11,7 @@ use super::checker::{Caller, Read};
 use super::context::Context;
 use super::costs::{Call, OnDrop, Query};
 use super::plan::{LOAD_TIMEOUT, MS, SECOND};
-use super::schema::{CACHES, Kind, Row, Value, team};
+use super::schema::{CACHES, Kind, Row, UNCOMMITTED, Value, team};
 use crate::cache::{Answer, Cache, Load, Loaded};
 use crate::loading::LoadingCache;
 use crate::mesh::Mesh;
@@ -94,7 +94,7 @@ impl Service {
         if let Some(delay) = plan.repeat_after.filter(|_| self.role != Role::Released) {
             builder = builder.repeat_after(delay);
         }
-        if self.announces() {
+        if self.announces() && !plan.calls_announce {
             builder = builder.announce_writes();
         }
         if settings.pushes {
@@ -149,7 +149,11 @@ impl Service {
             (1 | 5, _, None) => fresh(
                 cache.get_or_load_stale(key, move || this.make(kind, row, owner)).await.ok()?,
             )?,
-            (2 | 6, _, options) => match cache.get(&key) {
+            (4 | 7, _, Some(_)) => {
+                cache.read_through_with(key, |load| this.answer(load, true, owner)).await.ok()?
+            }
+            // An incident counts queries, which reservations do not share.
+            (2 | 6, _, options) if self.context.plan.incident.is_none() => match cache.get(&key) {
                 Some(value) => value,
                 None => {
                     // A reservation shares no load.
@@ -167,6 +171,35 @@ impl Service {
         };
         lock(&self.context.checker).check(&Read { reader: self.id, kind, row, began, value });
         Some(value)
+    }
+
+    /// Reads an entry on the connection of a transaction that has changed its row.
+    pub(super) fn read_uncommitted(
+        self: Arc<Self>,
+        kind: Kind,
+        row: Row,
+    ) -> BoxFuture<'static, io::Result<Value>> {
+        Box::pin(async move {
+            let (context, this) = (&self.context, Arc::clone(&self));
+            let (cache, key) = (self.cache(kind), kind.key(row));
+            let make = async move || {
+                let plan = &this.context.plan;
+                if let Some(&inner) = plan.kinds[..plan.depth(kind)].last() {
+                    return this.read_uncommitted(inner, row).await;
+                }
+                this.sleep(this.context.pick(&[MS, plan.query_max])).await;
+                Ok(Value::new(UNCOMMITTED, row))
+            };
+            let result = match context.plan.attachments(kind, row..row + 1) {
+                Some(options) => {
+                    let answer = async |_| Ok(Answer::with_options(make().await?, options));
+                    cache.read_through_with(key, answer).await
+                }
+                None if context.chance(0.3) => cache.get_or_load(key, make).await,
+                None => cache.read_through(key, make).await,
+            };
+            result.map_err(io::Error::other)
+        })
     }
 
     /// Looks up an entry without loading it or opening its cache.
@@ -210,12 +243,22 @@ impl Service {
         owner: Option<Duration>,
     ) -> BoxFuture<'static, io::Result<Value>> {
         Box::pin(async move {
-            let plan = &self.context.plan;
-            let Some(&inner) = plan.kinds[..plan.depth(kind)].last() else {
-                return self.query(row, owner).await;
+            let (context, plan) = (&self.context, &self.context.plan);
+            let call = Call { service: self.id, row, began: context.now() };
+            let index = (kind.cache() == 0).then(|| lock(&context.costs).begin_load(kind, call));
+            let _logged = index.map(|index| {
+                OnDrop(move || lock(&context.costs).loads[index].ended = Some(context.now()))
+            });
+            let value = if let Some(&inner) = plan.kinds[..plan.depth(kind)].last() {
+                let value = self.read(inner, row).await.ok_or(io::ErrorKind::NotFound)?;
+                self.sleep(context.pick(&[0, 0, 1, 30]) * MS).await;
+                value
+            } else {
+                self.query(row, owner).await?
             };
-            let value = self.read(inner, row).await.ok_or(io::ErrorKind::NotFound)?;
-            self.sleep(self.context.pick(&[0, 0, 1, 30]) * MS).await;
+            if let Some(index) = index {
+                lock(&context.costs).loads[index].has_succeeded = true;
+            }
             Ok(value)
         })
     }

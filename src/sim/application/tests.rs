@@ -2,7 +2,7 @@
 
 use weft_test_support::seeds::long_sweep;
 
-use super::plan::{Operation, PEERS_MAX};
+use super::plan::{Incident, Operation, PEERS_MAX};
 use super::schema::Kind;
 use super::*;
 
@@ -65,6 +65,29 @@ fn everyday_operations_reload_only_what_may_be_stale() {
     assert_eq!(Vec::from_iter(findings), [""; 0]);
 }
 
+fn assert_incidents_pass(incidents: &[Incident]) {
+    let plans = long_sweep(0..1, 0..6)
+        .flat_map(|seed| incidents.iter().map(move |&it| Plan::for_incident(it, seed)));
+    let findings = Vec::from_iter(plans.flat_map(|plan| check(plan, None)));
+    assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+#[test]
+fn incident_of_failed_writes_costs_little_more_than_in_a_plain_cache() {
+    use Incident::{FailingWrites, Flood, Outage, Overflow};
+    assert_incidents_pass(&[FailingWrites, Flood, Overflow, Outage]);
+}
+
+#[test]
+fn incident_of_slow_loads_costs_little_more_than_in_a_plain_cache() {
+    assert_incidents_pass(&[Incident::Stall, Incident::SlowQueries, Incident::Hang]);
+}
+
+#[test]
+fn incident_of_late_commits_leaves_no_nested_entry_stale() {
+    assert_incidents_pass(&[Incident::LateCommits]);
+}
+
 #[test]
 #[ignore = "slow; run by scripts/test-sweeps.sh"]
 fn seed_replays_exactly() {
@@ -84,7 +107,17 @@ fn every_injected_bug_is_detected() {
             _ => 0,
         };
         let mut seeds = [known].into_iter().chain(0..SEARCH_SEEDS);
-        let seed = seeds.find(|&seed| !play(seed, Some(bug)).is_empty()).expect(name);
+        let rule = match bug {
+            StalenessBug::RepeatsEachDrop
+            | StalenessBug::ForgetsSlowLoads
+            | StalenessBug::HedgesEveryLoad => "queries:",
+            StalenessBug::SharesOverflow => "entries lost:",
+            StalenessBug::DoubtsRefusals => "failed reads:",
+            StalenessBug::SharesUncommitted => "uncommitted:",
+            _ => "",
+        };
+        let is_detected = |&seed: &u64| play(seed, Some(bug)).iter().any(|it| it.starts_with(rule));
+        let seed = seeds.find(is_detected).expect(name);
         println!("{name} is detected by seed {seed}");
         assert_eq!(check(plan_for(bug, seed), None), [""; 0], "without {name}");
     }
