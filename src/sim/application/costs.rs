@@ -31,7 +31,7 @@ pub(super) struct Query {
     pub(super) dropped: Option<Duration>,
 }
 
-/// A run of a loader of the inner cache.
+/// A run of a loader of the inner cache. Reservations have none.
 #[derive(Debug)]
 pub(super) struct Load {
     call: Call,
@@ -149,8 +149,16 @@ impl Costs {
     /// the hedges of other rows extend it.
     fn hedge_delay(&self, hung: Call) -> Duration {
         let loads = self.loads.iter().filter(|it| it.call.service == hung.service);
-        let slow = loads.clone().filter_map(Load::took).filter(|&it| it >= HUNG_DELAY * 9 / 10);
-        let overdue = slow.max().map_or(HUNG_DELAY, |slowest| 2 * slowest);
+        let is_replaced = |slow: &Load| {
+            let mut successes = loads.clone().filter(|it| it.has_succeeded);
+            successes.any(|it| {
+                (it.kind, it.call.row) == (slow.kind, slow.call.row)
+                    && (slow.ended < it.ended && it.ended < Some(hung.began))
+            })
+        };
+        let slow = loads.clone().filter(|it| it.took() >= Some(HUNG_DELAY * 9 / 10));
+        let slowest = slow.filter(|it| !is_replaced(it)).filter_map(Load::took).max();
+        let overdue = slowest.map_or(HUNG_DELAY, |slowest| 2 * slowest);
         let hedges = loads.filter(|it| it.is_hedge && it.call.row != hung.row);
         let resumed = hedges.enumerate().map(|(index, hedge)| {
             let pause = HEDGE_PAUSES[index.min(HEDGE_PAUSES.len() - 1)] * SECOND;

@@ -29,7 +29,7 @@ struct Stage<'a> {
     context: Arc<Context>,
     /// The first one makes all writes that fail.
     services: Vec<Arc<Service>>,
-    /// One for all writes, because each way has its own writes in doubt.
+    /// Stays the same while outcomes are unknown, because each way has its own writes in doubt.
     way: Way,
     requests: Arc<Mutex<Vec<Request>>>,
 }
@@ -62,11 +62,14 @@ pub(super) fn stage(fleet: &mut Fleet, incident: Incident) {
 
 impl Stage<'_> {
     fn failing_writes(&mut self) {
+        // An interval of just over a second costs the most.
+        let step = 2 * TURN;
+        let interval = self.context.pick(&[3, 6, 7, 7]) * step;
         for _ in 0..25 + self.context.below(21) {
             let lands = self.context.chance(0.3).then(|| self.context.time(MS..SECOND));
             self.set(Condition::DropsWrites(lands));
             self.write(0, 0);
-            self.read_for(self.context.pick(&[2, 4, 5, 5, 6]) * 2 * TURN, 2 * TURN, 0..1);
+            self.read_for(interval, step, 0..1);
         }
         self.read_for(AFTERMATH, SECOND, 0..1);
     }
@@ -98,12 +101,13 @@ impl Stage<'_> {
                 (rows.end..FLOOD_WRITES).for_each(|row| self.abandon(kind, row));
             }
             for (row, &at) in rows.clone().zip(&written_at) {
+                if context.chance(if at == turn { 0.5 } else { 0.12 }) {
+                    self.abandon(context.pick(kinds), row);
+                }
                 if at == turn {
                     let delay = context.pick(&[3, 12, 20, 25, 28, 30]) * SECOND;
                     self.set(Condition::DropsWrites(Some(delay)));
                     self.write(0, row);
-                } else if context.chance(0.1) {
-                    self.abandon(context.pick(kinds), row);
                 }
                 self.fleet.run_for(context.time(MS..TURN));
             }
@@ -114,7 +118,10 @@ impl Stage<'_> {
 
     fn outage(&mut self) {
         let (context, rows) = (Arc::clone(&self.context), 0..12);
-        let write_any = |stage: &Self| stage.write(context.below(3), context.below(10) as Row);
+        let write_any = |stage: &mut Self| {
+            stage.way = context.pick(&Way::available(&context.plan));
+            stage.write(context.below(3), context.below(10) as Row);
+        };
         for _ in 0..3 {
             write_any(self);
             self.read_for(2 * TURN, 2 * TURN, 0..rows.end - 1);
@@ -134,7 +141,7 @@ impl Stage<'_> {
         let (length, rows) = (self.context.time(6 * SECOND..28 * SECOND), 0..40);
         self.set(Condition::Stalled(self.context.now() + length));
         self.read_for(length + SECOND, self.context.time(2 * SECOND..5 * SECOND), rows.clone());
-        if self.context.chance(0.3) {
+        if self.context.chance(0.3) && !self.context.plan.caches[0].has_loader {
             self.hang(rows.end);
         }
     }

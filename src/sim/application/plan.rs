@@ -176,11 +176,13 @@ impl Plan {
         };
         let overflows =
             matches!(incident, Flood | Overflow) || incident == LateCommits && rng.chance(0.3);
+        // A hung `fetch` fails, and is not hedged.
+        let has_loader = rng.chance(0.3) && incident != Hang;
         Self {
             seed,
             incident: Some(incident),
             kinds: kinds[rng.below(kinds.len())],
-            caches: [CachePlan { has_loader: rng.chance(0.3), ..CachePlan::default() }; 2],
+            caches: [CachePlan { has_loader, ..CachePlan::default() }; 2],
             tags: rng.chance(0.35),
             writes_attach: rng.chance(0.3),
             holds_invalidations: true,
@@ -270,6 +272,11 @@ impl Plan {
 
     pub(super) fn outermost(&self) -> Kind {
         self.kinds[self.kinds.len() - 1]
+    }
+
+    /// Returns the kind of entry that `kind` is derived from.
+    pub(super) fn inner(&self, kind: Kind) -> Option<Kind> {
+        self.kinds[..self.depth(kind)].last().copied()
     }
 
     /// Returns the number of entries between one of this kind and the database.

@@ -159,7 +159,7 @@ impl Service {
                     // A reservation shares no load.
                     drop(timed);
                     let reservation = cache.reserve(key);
-                    let value = this.make(kind, row, owner).await.ok()?;
+                    let value = self.derive(kind, row, owner).await.ok()?;
                     reservation.fill_with_options(value, &options.unwrap_or_default());
                     value
                 }
@@ -184,10 +184,10 @@ impl Service {
             let (cache, key) = (self.cache(kind), kind.key(row));
             let make = async move || {
                 let plan = &this.context.plan;
-                if let Some(&inner) = plan.kinds[..plan.depth(kind)].last() {
+                if let Some(inner) = plan.inner(kind) {
                     return this.read_uncommitted(inner, row).await;
                 }
-                this.sleep(this.context.pick(&[MS, plan.query_max])).await;
+                this.await_query(row, None, Some(this.context.pick(&[MS, plan.query_max]))).await;
                 Ok(Value::new(UNCOMMITTED, row))
             };
             let result = match context.plan.attachments(kind, row..row + 1) {
@@ -235,7 +235,7 @@ impl Service {
         Ok(renewed.unwrap_or_else(|| Answer::with_options(value, options.unwrap_or_default())))
     }
 
-    /// Makes a value from the database, or from the next entry inwards. See [`Query::owner`].
+    /// Runs [`derive`](Self::derive) as a loader.
     fn make(
         self: Arc<Self>,
         kind: Kind,
@@ -243,35 +243,46 @@ impl Service {
         owner: Option<Duration>,
     ) -> BoxFuture<'static, io::Result<Value>> {
         Box::pin(async move {
-            let (context, plan) = (&self.context, &self.context.plan);
-            let call = Call { service: self.id, row, began: context.now() };
-            let index = (kind.cache() == 0).then(|| lock(&context.costs).begin_load(kind, call));
-            let _logged = index.map(|index| {
-                OnDrop(move || lock(&context.costs).loads[index].ended = Some(context.now()))
-            });
-            let value = if let Some(&inner) = plan.kinds[..plan.depth(kind)].last() {
-                let value = self.read(inner, row).await.ok_or(io::ErrorKind::NotFound)?;
-                self.sleep(context.pick(&[0, 0, 1, 30]) * MS).await;
-                value
-            } else {
-                self.query(row, owner).await?
-            };
-            if let Some(index) = index {
-                lock(&context.costs).loads[index].has_succeeded = true;
+            if kind.cache() != 0 {
+                return self.derive(kind, row, owner).await;
             }
+            let (context, costs) = (&self.context, &self.context.costs);
+            let call = Call { service: self.id, row, began: context.now() };
+            let index = lock(costs).begin_load(kind, call);
+            let _logged = OnDrop(|| lock(costs).loads[index].ended = Some(context.now()));
+            let value = self.derive(kind, row, owner).await?;
+            lock(costs).loads[index].has_succeeded = true;
             Ok(value)
         })
     }
 
-    async fn query(&self, row: Row, owner: Option<Duration>) -> io::Result<Value> {
+    /// Makes a value from the database, or from the next entry inwards. See [`Query::owner`].
+    fn derive<'a>(
+        self: &'a Arc<Self>,
+        kind: Kind,
+        row: Row,
+        owner: Option<Duration>,
+    ) -> BoxFuture<'a, io::Result<Value>> {
+        Box::pin(async move {
+            let context = &self.context;
+            let Some(inner) = context.plan.inner(kind) else {
+                let (value, takes) = lock(&context.database).query(row, context.now());
+                self.await_query(row, owner, takes).await;
+                return Ok(value.ok_or(io::ErrorKind::ConnectionReset)?);
+            };
+            let value = self.read(inner, row).await.ok_or(io::ErrorKind::NotFound)?;
+            self.sleep(context.pick(&[0, 0, 1, 30]) * MS).await;
+            Ok(value)
+        })
+    }
+
+    async fn await_query(&self, row: Row, owner: Option<Duration>, takes: Option<Duration>) {
         let context = &self.context;
         let call = Call { service: self.id, row, began: context.now() };
-        let (value, takes) = lock(&context.database).query(row, call.began);
         let index = lock(&context.costs).queries.len();
         lock(&context.costs).queries.push(Query { call, owner, takes, dropped: None });
         let _logged = OnDrop(|| lock(&context.costs).queries[index].dropped = Some(context.now()));
         self.sleep(takes.unwrap_or(Duration::MAX)).await;
-        Ok(value.ok_or(io::ErrorKind::ConnectionReset)?)
     }
 }
 

@@ -132,21 +132,21 @@ impl<'a> Transaction<'a> {
         let (service, row) = (self.service, self.rows.start);
         // On cancellation, these are dropped in order, and after the write of `write_through`.
         let mut guards = Vec::new();
-        let change = || self.change(&mut guards);
+        let change = self.change(&mut guards);
         let result = if self.way == Way::WriteThrough {
             let (cache, key) = (service.cache(Kind::User), Kind::User.key(row));
             let plan = &service.context.plan;
             let result = if plan.failures > 0.0 || plan.incident.is_some() {
-                cache.write_through_or_cancel(key, change, |&it| it == Failure::Refused).await
+                cache.write_through_or_cancel(key, || change, |&it| it == Failure::Refused).await
             } else {
-                cache.write_through(key, change).await
+                cache.write_through(key, || change).await
             };
             result.map_err(|error| match error {
                 WriteError::Unchanged(failure) => failure,
                 _ => Failure::Unknown,
             })
         } else {
-            change().await
+            change.await
         };
         if matches!(result, Err(Failure::Refused)) {
             guards.drain(..).for_each(|guard| match guard {
