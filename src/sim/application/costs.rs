@@ -162,9 +162,10 @@ impl Costs {
         let hedges = loads.filter(|it| it.is_hedge && it.call.row != hung.row);
         let resumed = hedges.enumerate().map(|(index, hedge)| {
             let pause = HEDGE_PAUSES[index.min(HEDGE_PAUSES.len() - 1)] * SECOND;
-            let pause = hedge.took().filter(|&it| it < HUNG_DELAY * 9 / 10).unwrap_or(pause);
-            // Waiters ask for the budget once a second.
-            (hedge.call.began + pause + SECOND).saturating_sub(hung.began)
+            let age = |time: Duration| (hedge.call.began + time).saturating_sub(hung.began);
+            // A fast success ends the pause, which waiters notice when they next ask for a hedge.
+            let success = hedge.took().filter(|&it| it < HUNG_DELAY * 9 / 10).map(age);
+            success.map_or(age(pause + SECOND), |age| age + SECOND.max(age / 8))
         });
         resumed.fold(overdue, Duration::max)
     }

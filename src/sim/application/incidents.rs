@@ -54,7 +54,7 @@ pub(super) fn stage(fleet: &mut Fleet, incident: Incident) {
     let costs = &mut *lock(&context.costs);
     for service in services {
         let run = (&requests[..], &checker.changes[..], &costs.queries[..]);
-        for (rule, text) in compare(incident, service.id, run) {
+        for (rule, text) in compare(&context.plan, incident, service.id, run) {
             costs.findings.entry(rule).or_insert(text);
         }
     }
@@ -118,10 +118,7 @@ impl Stage<'_> {
 
     fn outage(&mut self) {
         let (context, rows) = (Arc::clone(&self.context), 0..12);
-        let write_any = |stage: &mut Self| {
-            stage.way = context.pick(&Way::available(&context.plan));
-            stage.write(context.below(3), context.below(10) as Row);
-        };
+        let write_any = |stage: &Self| stage.write(context.below(3), context.below(10) as Row);
         for _ in 0..3 {
             write_any(self);
             self.read_for(2 * TURN, 2 * TURN, 0..rows.end - 1);
@@ -130,7 +127,10 @@ impl Stage<'_> {
         self.set(Condition::Down);
         let end = context.now() + context.time(4 * SECOND..30 * SECOND);
         while context.now() < end {
-            (0..15).for_each(|_| write_any(self));
+            for _ in 0..15 {
+                self.way = context.pick(&Way::available(&context.plan));
+                write_any(self);
+            }
             self.read_for(SECOND / 2, SECOND / 2, rows.clone());
         }
         self.set(Condition::Healthy);
@@ -150,6 +150,10 @@ impl Stage<'_> {
         let (latency, step) = ((6 + self.context.below(15) as u32) * SECOND, 1_100 * MS);
         self.set(Condition::Slow(latency));
         self.read_for(latency + step, step, 0..SLOW_ROWS);
+        if self.context.plan.caches[0].has_loader {
+            // `fetch` and the other calls have each started a load, and the later one must end.
+            self.fleet.run_for(latency);
+        }
         // Fast loads of other rows must not make the cache forget the slow ones.
         for _ in 0..2 {
             (0..2 * SLOW_ROWS).for_each(|row| self.write(0, row));

@@ -101,9 +101,10 @@ fn every_injected_bug_is_detected() {
     for &(name, bug) in BUGS {
         // A change to the protocol can outdate these seeds, which only costs time.
         let known = match bug {
-            StalenessBug::RepeatsUnfenced => 1,
-            StalenessBug::IgnoresGaps => 2,
+            StalenessBug::RepeatsUnfenced | StalenessBug::RepeatsEachDrop => 1,
+            StalenessBug::RetriesForever => 2,
             StalenessBug::AnnouncesWithoutAck | StalenessBug::FlushesUnrepeated => 6,
+            StalenessBug::SharesAfterRepeat => 10,
             _ => 0,
         };
         let mut seeds = [known].into_iter().chain(0..SEARCH_SEEDS);

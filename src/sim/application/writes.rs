@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::checker::Change;
 use super::database::Failure;
-use super::plan::{MS, Plan, SECOND};
+use super::plan::{Incident, MS, Plan, SECOND};
 use super::schema::{CACHES, Kind, Row, Value, team, team_name};
 use super::service::{Role, Service};
 use crate::cache::{GroupWrite, Write, WriteError};
@@ -135,14 +135,14 @@ impl<'a> Transaction<'a> {
         let change = self.change(&mut guards);
         let result = if self.way == Way::WriteThrough {
             let (cache, key) = (service.cache(Kind::User), Kind::User.key(row));
-            let plan = &service.context.plan;
-            let result = if plan.failures > 0.0 || plan.incident.is_some() {
+            let Plan { failures, rollbacks, incident, .. } = service.context.plan;
+            let result = if failures + rollbacks > 0.0 || incident == Some(Incident::Outage) {
                 cache.write_through_or_cancel(key, || change, |&it| it == Failure::Refused).await
             } else {
                 cache.write_through(key, || change).await
             };
             result.map_err(|error| match error {
-                WriteError::Unchanged(failure) => failure,
+                WriteError::Source(failure) | WriteError::Unchanged(failure) => failure,
                 _ => Failure::Unknown,
             })
         } else {
