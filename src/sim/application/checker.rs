@@ -13,6 +13,7 @@ use crate::sim::links::nanos;
 
 /// The documented seconds after which a write with an unknown outcome is published again.
 const REPUBLISHED_AFTER: [u32; 7] = [1, 2, 4, 8, 16, 34, 36];
+const LAST_REPUBLISHED: Duration = Duration::from_secs(36);
 /// The documented time for which an overflow of the writes in doubt delays the last of those.
 const OVERFLOW_DELAY: Duration = Duration::from_secs(10);
 
@@ -197,9 +198,6 @@ impl Checker {
             return Some(ended);
         }
         let alone = republished(ended, lands).expect("commits land within 30 s");
-        if self.plan.repeat_bytes.is_some() {
-            return Some(ended + latest(OVERFLOW_DELAY + REPUBLISHED_AFTER[6] * SECOND));
-        }
         // Each later drop may have restarted the schedule of any of the entries.
         let drops = self.changes.iter().filter(|it| {
             (it.writer, it.failure) == (change.writer, Some(Failure::Unknown))
@@ -207,7 +205,14 @@ impl Checker {
                 && change.rows.start < it.rows.end
         });
         let drops = drops.filter_map(|it| it.ended).filter(|&dropped| dropped > ended);
-        let last = ended + latest(REPUBLISHED_AFTER[6] * SECOND);
+        if self.plan.repeat_bytes.is_some() {
+            // An outer entry's last repeat follows the flush of an inner cache. It also waits for an
+            // overflow that begins before its first repeat.
+            let is_outer = self.plan.depth(kind) > 0;
+            let dropped = if is_outer { drops.max().unwrap_or(ended) + SECOND } else { ended };
+            return Some(dropped + latest(OVERFLOW_DELAY + LAST_REPUBLISHED));
+        }
+        let last = ended + latest(LAST_REPUBLISHED);
         let restarted = |time| drops.clone().filter_map(move |dropped| republished(dropped, time));
         let mut due = restarted(lands).fold(alone, Duration::max).min(last);
         if drops.clone().any(|dropped| dropped < due) {

@@ -65,8 +65,8 @@ fn everyday_operations_reload_only_what_may_be_stale() {
     assert_eq!(Vec::from_iter(findings), [""; 0]);
 }
 
-fn assert_incidents_pass(incidents: &[Incident]) {
-    let plans = long_sweep(0..1, 0..6)
+fn assert_incidents_pass(incidents: &[Incident], seeds: u64) {
+    let plans = long_sweep(1..2, 0..seeds)
         .flat_map(|seed| incidents.iter().map(move |&it| Plan::for_incident(it, seed)));
     let findings = Vec::from_iter(plans.flat_map(|plan| check(plan, None)));
     assert!(findings.is_empty(), "{}", findings.join("\n"));
@@ -75,17 +75,17 @@ fn assert_incidents_pass(incidents: &[Incident]) {
 #[test]
 fn incident_of_failed_writes_costs_little_more_than_in_a_plain_cache() {
     use Incident::{FailingWrites, Flood, Outage, Overflow};
-    assert_incidents_pass(&[FailingWrites, Flood, Overflow, Outage]);
+    assert_incidents_pass(&[FailingWrites, Flood, Overflow, Outage], 6);
 }
 
 #[test]
 fn incident_of_slow_loads_costs_little_more_than_in_a_plain_cache() {
-    assert_incidents_pass(&[Incident::Stall, Incident::SlowQueries, Incident::Hang]);
+    assert_incidents_pass(&[Incident::Stall, Incident::SlowQueries, Incident::Hang], 6);
 }
 
 #[test]
 fn incident_of_late_commits_leaves_no_nested_entry_stale() {
-    assert_incidents_pass(&[Incident::LateCommits]);
+    assert_incidents_pass(&[Incident::LateCommits], 16);
 }
 
 #[test]
