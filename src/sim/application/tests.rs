@@ -1,10 +1,15 @@
 //! Sweeps of the application, and searches for its injected bugs.
 
+use std::sync::Arc;
+
 use weft_test_support::seeds::long_sweep;
 
-use super::plan::{Incident, Operation, PEERS_MAX};
+use super::plan::{Incident, MS, Operation, PEERS_MAX, SECOND};
 use super::schema::Kind;
+use super::writes::{Transaction, Way};
 use super::*;
+use crate::sim::options::PeerAt;
+use crate::sim::wake_flag::lock;
 
 /// The number of seeds within which an injected bug must be detected.
 const SEARCH_SEEDS: u64 = 64;
@@ -52,7 +57,29 @@ fn derived_entry_is_not_taken_from_a_released_peer() {
 
 #[test]
 fn announcement_that_its_only_acknowledger_has_evicted_becomes_a_flush() {
-    assert_eq!(check(Plan::without_costs(10_317), None), [""; 0]);
+    let announcing = plan_for(StalenessBug::BeginsUnannounced, 0);
+    let log_age = Some(200 * MS);
+    let mut fleet = Fleet::start(Plan { peers: 4, all_announce: true, log_age, ..announcing });
+    let (context, services) = (Arc::clone(&fleet.context), Vec::from_iter(fleet.live().cloned()));
+    fleet.stop_requests();
+    let read_row = |fleet: &mut Fleet| {
+        let reader = Arc::clone(&services[2]);
+        services[2].mesh.runtime().spawn(async move { reader.read(Kind::User, 0).await });
+        fleet.run_for(SECOND);
+    };
+    // The initial clear removes the first value.
+    (0..2).for_each(|_| read_row(&mut fleet));
+    lock(&context.checker).connected_since = None;
+    fleet.sim.split(&[0, 1], &[2, 3], true);
+    let writer = Arc::clone(&services[1]);
+    services[1].mesh.runtime().spawn(async move { Transaction::run(&writer, Way::Write, 0).await });
+    let has_committed = || lock(&context.checker).changes.iter().any(|it| it.lands.is_some());
+    assert!(fleet.run_until(SECOND, has_committed));
+    fleet.sim.crash(PeerAt(1));
+    fleet.run_for(3 * SECOND);
+    assert!(services[2].peek(Kind::User, 0).is_some(), "the old value is still cached");
+    fleet.settle();
+    assert_eq!(fleet.findings(), [""; 0]);
 }
 
 #[test]
