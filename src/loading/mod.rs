@@ -112,7 +112,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 ///
 /// **Shared loads.** `fetch` and `get_or_load` each wait for the other's load of a key, and use the
 /// value that it stores. If it stores none, they call their own loader, because their error types
-/// differ. They also do so once that load is [overdue](crate::CacheBuilder::load_timeout), and
+/// differ. They also do so once that load may be [restarted](crate::CacheBuilder::load_timeout), and
 /// `fetch` after its hard timeout, or its soft timeout if it has a stale value.
 #[doc(alias("ReadThrough", "read_through"))]
 pub struct LoadingCache<V: Clone + Send + Sync + 'static> {
@@ -316,14 +316,24 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         let mut load = match pending {
             Pending::Fetch(load) => load,
             Pending::Other(other, deadline) => {
-                let mut limit = self.soft_timeout(Some(deadline.duration_since(runtime.now())));
-                // With a stale value, the next load replaces one that may never end.
-                if soft_timeout.race(runtime, limit.race(runtime, other.ended())).await.is_none()
-                    && store.peek_stale(hash, key, |_, _| ()).is_none()
-                {
-                    limit.race(runtime, other.ended()).await;
+                let mut wait = deadline.duration_since(runtime.now());
+                loop {
+                    let mut limit = self.soft_timeout(Some(wait));
+                    let ended = match soft_timeout
+                        .race(runtime, limit.race(runtime, other.ended()))
+                        .await
+                    {
+                        Some(ended) => ended,
+                        // With a stale value, the next load replaces one that may never end.
+                        None if store.peek_stale(hash, key, |_, _| ()).is_some() => return None,
+                        None => limit.race(runtime, other.ended()).await,
+                    };
+                    if ended.is_some() {
+                        return None;
+                    }
+                    wait = other
+                        .postponement::<LoaderError>(key, self.loading.settings.hard_timeout)?;
                 }
-                return None;
             }
         };
         let result = if has_stale {

@@ -97,17 +97,24 @@ where
         Self { cache, hash, key, timeout, arrival, abandoned, was_refused, overdue, elder }
     }
 
-    /// Waits until a load with the error type `O` ends or is overdue, unless there is one to join.
+    /// Waits until a load with the error type `O` ends or may be hedged, unless there is one to join.
     pub async fn observe<O: 'static>(&self) {
         let Self { cache, hash, key, .. } = *self;
         if let Some(other) = Observer::find(cache, hash, key, |error| error == TypeId::of::<O>())
             && !cache.flights().is_loading::<E>(cache.store(), hash, key)
         {
             let limit = self.timeout.unwrap_or_else(|| self.patience());
-            let mut timer = self.timer(other.time_left(limit));
-            let mut ended = pin!(other.ended());
-            poll_fn(|task| ready_if(ended.as_mut().poll(task).is_ready() || timer.is_due(task)))
-                .await;
+            let (mut wait, mut ended) = (Some(other.time_left(limit)), pin!(other.ended()));
+            while let Some(mut timer) = wait.map(|wait| self.timer(wait)) {
+                let has_ended = poll_fn(|task| match ended.as_mut().poll(task) {
+                    Poll::Ready(()) => Poll::Ready(true),
+                    Poll::Pending => ready_if(timer.is_due(task)).map(|()| false),
+                });
+                if has_ended.await || self.timeout.is_some() {
+                    return;
+                }
+                wait = other.postponement::<E>(key, Duration::MAX);
+            }
         }
     }
 

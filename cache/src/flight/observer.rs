@@ -12,14 +12,14 @@ use weft_proto::id::KeyHash;
 
 use super::Loads;
 use super::deadlock::{LoadId, Wait};
+use super::share::Start;
 use crate::sync::quietly;
 
 /// A caller's wait for a load that it cannot join.
 pub struct Observer<C: Loads> {
     cache: Arc<C>,
     hash: KeyHash,
-    load: LoadId,
-    started_at: Duration,
+    load: Start,
     overdue_after: Duration,
     own_id: LoadId,
     _wait: Option<Wait>,
@@ -40,21 +40,37 @@ impl<C: Loads> Observer<C> {
         // In a forked child, inherited loads never finish and the lock may be held forever.
         let mut table = cache.store().is_here().then(|| cache.flights().shard(hash))?;
         let flight = table.find(hash, key, |flight| {
-            accepts(flight.error_type) && flight.is_joinable(cache.store(), hash, key)
+            let is_closed = flight.terms.overdue_after.is_zero();
+            accepts(flight.error_type) && !is_closed && flight.is_current(cache.store(), hash, key)
         })?;
-        let (load, started_at) = (flight.load.start.id, flight.load.start.at);
-        let overdue_after = flight.terms.overdue_after;
+        let (load, overdue_after) = (flight.load.start, flight.terms.overdue_after);
         drop(table);
         let (cache, own_id) = (Arc::clone(cache), LoadId::new());
-        let _wait = Wait::begin(load).ok()?;
-        Some(Self { cache, hash, load, started_at, overdue_after, own_id, _wait })
+        let _wait = Wait::begin(load.id).ok()?;
+        Some(Self { cache, hash, load, overdue_after, own_id, _wait })
     }
 
     /// Returns the time until the load is overdue or reaches the age `limit`.
     #[doc(hidden)]
     pub fn time_left(&self, limit: Duration) -> Duration {
-        let age = self.cache.store().uptime().saturating_sub(self.started_at);
+        let age = self.cache.store().uptime().saturating_sub(self.load.at);
         self.overdue_after.min(limit).saturating_sub(age)
+    }
+
+    /// Returns how much longer to wait for the load once it is overdue, because the cache has no
+    /// budget for a hedge. Returns `None` at the age `limit`, or if a load with `E` has taken over.
+    #[doc(hidden)]
+    pub fn postponement<E: 'static>(&self, key: &[u8], limit: Duration) -> Option<Duration> {
+        let (store, flights) = (self.cache.store(), self.cache.flights());
+        let now = store.uptime();
+        let left = limit.saturating_sub(now.saturating_sub(self.load.at));
+        if left.is_zero()
+            || flights.is_loading::<E>(store, self.hash, key)
+            || store.peek(self.hash, key, |_| ()).is_some()
+        {
+            return None;
+        }
+        flights.hedging.admit(self.load, now).err().map(|wait| wait.min(left))
     }
 
     /// Waits until the load has finished, or was dropped or replaced.
@@ -71,7 +87,7 @@ impl<C: Loads> Observer<C> {
         let Self { cache, hash, load, .. } = self;
         let mut table = cache.store().is_here().then(|| cache.flights().shard(*hash))?;
         table
-            .by_id(*hash, *load)
+            .by_id(*hash, load.id)
             .map(|flight| edit(flight.into_mut().observers.0.get_or_insert_default()))
     }
 }

@@ -258,8 +258,7 @@ async fn loads_that_all_hang_on_lost_connections_are_restarted_together() {
 async fn keys_that_always_hang_leave_a_hedge_for_another() {
     let Service { users, .. } = Service::new(&[]);
     let read = |key: &'static str, time| {
-        let (users, query) =
-            (users.clone(), async move || io::Result::Ok(sleep(time).await).map(|()| 1));
+        let (users, query) = (users.clone(), move || sleep(time).map(|()| io::Result::Ok(1)));
         tokio::spawn(async move { users.read_through(key, query).await.ok() })
     };
     let _hung = ["a", "b"].map(|key| [(); 20].map(|()| read(key, HUNG)));

@@ -54,7 +54,7 @@ pub(super) fn stage(fleet: &mut Fleet, incident: Incident) {
     let costs = &mut *lock(&context.costs);
     for service in services {
         let run = (&requests[..], &checker.changes[..], &costs.queries[..]);
-        for (rule, text) in compare(&context.plan, incident, service.id, run) {
+        for (rule, text) in compare(incident, service.id, run) {
             costs.findings.entry(rule).or_insert(text);
         }
     }

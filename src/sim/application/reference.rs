@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::checker::Change;
 use super::costs::{Call, Query};
 use super::database::Failure;
-use super::plan::{Incident, Plan};
+use super::plan::Incident;
 use super::schema::Row;
 
 /// A read through the cache.
@@ -56,7 +56,6 @@ impl Reference {
 
 /// Returns the rules that a service has broken, with descriptions.
 pub(super) fn compare(
-    plan: &Plan,
     incident: Incident,
     service: usize,
     (requests, changes, queries): (&[Request], &[Change], &[Query]),
@@ -82,10 +81,6 @@ pub(super) fn compare(
     match incident {
         Incident::FailingWrites | Incident::Flood | Incident::Overflow => {
             bound("queries", count, plain, 3 * plain);
-        }
-        // `fetch` and the other calls wait for each other's loads only until those are overdue.
-        Incident::Stall if plan.caches[0].has_loader => {
-            bound("queries", count, plain, 2 * plain + plain / 10);
         }
         Incident::Stall | Incident::Outage => bound("queries", count, plain, plain + plain / 10),
         Incident::SlowQueries => bound("queries", count, plain, plain),
