@@ -128,7 +128,8 @@ fn dropped_writes_beyond_their_memory_become_a_flush() {
     let open = |mesh: Mesh| mesh.cache_builder::<u8>("users").full_keys(true).build().unwrap();
     let [writer, reader] = meshes.map(open);
     (0..100).for_each(|index| drop(writer.begin_write([index; 60_000]).try_now()));
-    assert!(writer.registry().writes_in_doubt() < (4 << 20) / 60_000);
+    let (keys_max, flush) = ((4 << 20) / 60_000, 1);
+    assert!(writer.registry().writes_in_doubt() <= keys_max + flush);
     sim.run_for(30 * SECOND);
     assert!(reader.reserve([99; 60_000]).fill(1));
     sim.run_for(17 * SECOND);

@@ -264,7 +264,7 @@ mod tests {
     /// longest matching prefix decides.
     const TABLES: &[(&str, &[&str])] = &[
         ("health", &["ready", "health", "findings", "members", "mesh_", "horizon_", "stamps_"]),
-        ("caches", &["cache_", "housekeeping_", "value_"]),
+        ("caches", &["cache_", "housekeeping_", "value_", "writes_"]),
         (
             "publishing",
             &["records_", "batch", "publish_", "window_", "outstanding_", "receivers_", "queue_"],
