@@ -1,7 +1,6 @@
 //! Announcements: invalidations that precede a commit, for other peers to repeat if its writer dies.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use crate::bugs::StalenessBug;
 use crate::log;
 use crate::ops::{AckError, Acked, Refusal};
 use crate::publish::{Call, CapacityWait, Outgoing, Portion, Publisher, Publishing};
-use crate::registry::{Invalidation, Repeats};
+use crate::registry::Invalidation;
 use crate::types::PublishError;
 
 /// Several retransmissions, but short enough to spend inside a transaction.
@@ -35,10 +34,6 @@ pub enum AnnounceError {
     #[error("no peer acknowledged the announcement of a write: {0}")]
     Unacknowledged(AckError),
 }
-
-/// When a write was last announced, in nanoseconds since boot, or 0.
-#[derive(Default)]
-pub(super) struct AnnouncedAt(AtomicU64);
 
 /// Queues a record without applying it here, where it would overtake its own write.
 struct Publish<'a>(&'a Publisher, Outgoing);
@@ -62,7 +57,7 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
     /// Starts an announcement, and returns its record unless the write is local.
     fn announcement(&self) -> Option<Outgoing> {
         let mut record = self.slot.as_ref().map(|_| self.record())?;
-        self.announced_at.0.store(self.shared.registry.time().now().as_nanos(), Relaxed);
+        self.announced_at.store(self.shared.registry.time().now().as_nanos(), Relaxed);
         // This peer needs the repeat too, if the write hangs after its commit.
         Invalidation::of_write(&record, |it| self.shared.repeat_later(false, it));
         Arc::make_mut(record.note.get_or_insert_default()).urgent = true;
@@ -116,15 +111,6 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
                 "no peer acknowledged an announcement; if this process dies during such a write, \
                  other caches may keep the old value"
             );
-        }
-    }
-
-    /// Counts a write that ends now, if its announcement has stopped protecting it.
-    pub(super) fn count_if_late(&self, repeats: &Repeats, at: &AnnouncedAt) {
-        if let at @ 1.. = at.0.load(Relaxed) {
-            let elapsed = self.registry.time().now().as_nanos().saturating_sub(at);
-            let is_late = Duration::from_nanos(elapsed) > repeats.delay;
-            repeats.late_writes.fetch_add(is_late.into(), Relaxed);
         }
     }
 }

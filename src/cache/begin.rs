@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 use weft_cache::Ticket;
 use weft_proto::wire::note::Note;
 
-use super::announce::AnnouncedAt;
 use super::handle::Cache;
 use super::open_write::{Keys, OpenWrite, WriteSpans};
 use super::tiering::Admitted;
@@ -48,7 +47,7 @@ impl<'a, V: Clone + Send + Sync + 'static, K: Keys<V>> Begin<'a, V, K> {
     ) -> OpenWrite<V, K> {
         let (mut annotation, admitted) = (self.annotation.take(), self.admitted.take());
         let spans = WriteSpans::start(&mut annotation, self.cache.namespace(), admitted.as_deref());
-        let (shared, announced_at) = (self.cache.handles.for_operation(), AnnouncedAt::default());
+        let (shared, announced_at) = (self.cache.handles.for_operation(), 0.into());
         let is_open = true;
         OpenWrite {
             shared,

@@ -22,7 +22,7 @@ use super::begin::Begin;
 use super::confirm::Unconfirmed;
 use super::handle::Cache;
 use super::open_write::{Keys, OpenWrite, confirmed};
-use super::write::Written;
+use super::written::Written;
 use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing};
 use crate::registry::{Invalidation, Listed, OwnedChangeGuard};
 use crate::types::{GroupKey, PublishError, check_key};

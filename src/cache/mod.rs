@@ -75,6 +75,7 @@ mod weak;
 mod write;
 mod write_through;
 mod writers;
+mod written;
 
 pub use self::announce::AnnounceError;
 pub(crate) use self::answer::FillMode;
@@ -100,8 +101,9 @@ pub use self::transaction::{Transaction, TransactionError};
 pub(crate) use self::warm_restart::resume_from;
 pub use self::warm_restart::{RestoreError, Restored};
 pub use self::weak::WeakCache;
-pub use self::write::{BeginWrite, Write, Written};
+pub use self::write::{BeginWrite, Write};
 pub use self::write_through::WriteError;
+pub use self::written::Written;
 pub use crate::publish::EntryOptions;
 pub use crate::types::{
     CacheError, Digest, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError,

@@ -2,18 +2,20 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
+use std::time::Duration;
 
 use weft_cache::Ticket;
 use weft_proto::id::KeyHash;
 use weft_proto::wire::note::{Note, Priority};
 
 use super::Shared;
-use super::announce::AnnouncedAt;
 use super::confirm::{Confirmation, Unconfirmed};
 use super::counted::OperationHandle;
 use super::tiering::Admitted;
-use super::write::Written;
+use super::written::Written;
 use crate::publish::{Outgoing, WriteSlot};
 use crate::registry::{Listed, OwnedChangeGuard};
 use crate::trace::{self, Span};
@@ -48,7 +50,8 @@ pub(super) struct OpenWrite<V: Clone + Send + Sync + 'static, K: Keys<V>> {
     /// `None` if the cache has no tiers, strategy or guard.
     pub(super) admitted: Option<Box<Admitted>>,
     pub(super) spans: WriteSpans,
-    pub(super) announced_at: AnnouncedAt,
+    /// When the write was last announced, in nanoseconds since boot, or 0.
+    pub(super) announced_at: AtomicU64,
 }
 
 /// The spans of a write. They end when it is dropped, so an exporter cannot delay its record.
@@ -118,8 +121,13 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
         self.is_open = false;
         let (shared, keys): (&Shared<V>, _) = (&self.shared, &self.keys);
         keys.propagate(shared);
-        if let Some(repeats) = &shared.repeats {
-            shared.count_if_late(repeats, &self.announced_at);
+        if let Some(repeats) = &shared.repeats
+            && let at @ 1.. = self.announced_at.load(Relaxed)
+        {
+            // After the delay, the announcement has stopped protecting the write.
+            let elapsed = shared.registry.time().now().as_nanos().saturating_sub(at);
+            let is_late = Duration::from_nanos(elapsed) > repeats.delay;
+            repeats.late_writes.fetch_add(is_late.into(), Relaxed);
         }
         let mut priority = Priority::Normal;
         if let Some(admitted) = &self.admitted {

@@ -16,9 +16,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use weft_cache::{EntryMeta, NotStored, TAGS_MAX};
+use weft_cache::EntryMeta;
 use weft_proto::id::KeyHash;
-use weft_proto::limits::TAG_BYTES_MAX;
 use weft_proto::wire::note::Note;
 use weft_proto::wire::record::RecordKind;
 
@@ -29,6 +28,7 @@ use super::confirm::Unconfirmed;
 use super::handle::Cache;
 use super::open_write::{Keys, OpenWrite, confirmed};
 use super::reservation::InlineKey;
+use super::written::Written;
 use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing, WriteSlot};
 use crate::registry::{AnyCache as _, Invalidation, Listed, OwnedChangeGuard};
 use crate::types::{PublishError, Tier, check_key, check_reason};
@@ -234,68 +234,6 @@ impl<V: Clone + Send + Sync + 'static> Keys<V> for OneKey {
             shared.repeat_later(false, Invalidation::Cascade(self.hash));
         } else if shared.repeats.is_some() {
             shared.repeat_later(false, Invalidation::Keys(&[self.hash.0]));
-        }
-    }
-}
-
-/// The outcome of a [`Write`] or a [`GroupWrite`](crate::GroupWrite).
-///
-/// Every outcome except [`Stored`](Self::Stored) removes the key from the local cache. Every
-/// outcome except [`Unpublished`](Self::Unpublished) invalidates it on the other peers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Written {
-    /// The value was stored in the local cache.
-    Stored,
-    /// Another write or an invalidation of the key reached this cache after the write began.
-    ///
-    /// The cache cannot tell which change the source committed last, so the next read reloads the
-    /// key.
-    Overtaken,
-    /// The value alone exceeds the cache's [`max_weight`](crate::CacheBuilder::max_weight).
-    TooHeavy {
-        /// The value's weight.
-        weight: u32,
-        /// The cache's maximum total weight.
-        max: u64,
-    },
-    /// The value has too many tags.
-    TooManyTags {
-        /// The number of tags given, capped at `max + 1`.
-        tags: usize,
-        /// The maximum number of tags per entry.
-        max: usize,
-    },
-    /// A tag is empty or too long.
-    TagLength {
-        /// The tag's length in bytes.
-        len: usize,
-        /// The maximum tag length in bytes.
-        max: usize,
-    },
-    /// One of the value's leases is not active on this peer, or was not when the write began.
-    NoLease,
-    /// The backlog of removed values waiting to be dropped is full. See [`Cache`].
-    ///
-    /// Rejected values are dropped on the thread `weft-rejects`. While a `Drop` blocks it, they
-    /// accumulate and the finding `process` counts them.
-    Clogged,
-    /// This peer left the mesh before the write ended, so **other peers may keep the old value**.
-    /// It invalidated the key as it left, which may have been before the commit.
-    ///
-    /// Finish all writes before calling [`Mesh::leave`](crate::Mesh::leave).
-    Unpublished,
-}
-
-impl From<Result<(), NotStored>> for Written {
-    fn from(stored: Result<(), NotStored>) -> Self {
-        match stored {
-            Ok(()) => Self::Stored,
-            Err(NotStored::Overtaken) => Self::Overtaken,
-            Err(NotStored::TooHeavy { weight, max }) => Self::TooHeavy { weight, max },
-            Err(NotStored::TooManyTags { tags }) => Self::TooManyTags { tags, max: TAGS_MAX },
-            Err(NotStored::TagLength { len }) => Self::TagLength { len, max: TAG_BYTES_MAX },
-            Err(NotStored::NoLease) => Self::NoLease,
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::deadline::WRITE_DEADLINE;
 use crate::replica::{self, ReplicaReads, Source};
-use crate::store::requests::Requests;
+use crate::requests::Requests;
 use crate::store::{Change, Page, Store, StoreError, Stored};
 
 /// Consecutive failures that open a breaker, and the time until it admits a probe.

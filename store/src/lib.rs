@@ -66,6 +66,7 @@ pub mod presets;
 #[cfg(feature = "redis")]
 mod redis;
 mod replica;
+mod requests;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 mod sql;
 mod store;

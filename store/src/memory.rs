@@ -6,7 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
-use crate::store::{Change, PAGE_BYTES_MAX, Page, Store, StoreError, Stored, requests};
+use crate::requests;
+use crate::store::{Change, PAGE_BYTES_MAX, Page, Store, StoreError, Stored};
 
 /// A value and its expiry time.
 type Entry = (Stored, Option<Instant>);

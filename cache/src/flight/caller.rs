@@ -206,6 +206,10 @@ where
                 let mut timer = self.timer(HANDOVER_TIMEOUT);
                 poll_fn(|task| ready_if(candidate.has_turn(task) || timer.is_due(task))).await;
             }
+            // A hedge that is admitted and then not needed would waste the budget.
+            if let Some(value) = self.cached() {
+                return Break(Some(Ok(value)));
+            }
         }
     }
 

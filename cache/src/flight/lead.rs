@@ -11,6 +11,7 @@ use std::time::Duration;
 use weft_proto::id::KeyHash;
 
 use super::deadlock::LoadId;
+use super::hedging::HEDGE_AFTER;
 use super::observer::Observers;
 use super::onset::Onset;
 use super::share::{Share, Start};
@@ -50,8 +51,13 @@ impl<C: Loads<Value = V>, V: Clone + Send + Sync + 'static> Lead<C, V> {
         terms: Terms<V>,
     ) -> (Self, Share<V, E>) {
         let store = cache.store();
+        // This load may take over from one that its caller could only observe.
+        let was_observed = |it: &Flight<V>| {
+            it.error_type != TypeId::of::<E>()
+                && store.uptime().saturating_sub(it.load.start.at) >= HEDGE_AFTER
+        };
         // The ID comes first, so that the ticket is newer than every arrival with a lower ID.
-        let id = LoadId::of_load(terms.hedges > 0);
+        let id = LoadId::of_load(terms.hedges > 0 || table.find(hash, key, was_observed).is_some());
         let start = Start { id, ticket: store.begin_fill(), at: store.uptime() };
         let share =
             Share { start, is_new: true, load: SharedFuture::promised(), error: PhantomData };

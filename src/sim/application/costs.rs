@@ -165,7 +165,7 @@ impl Costs {
             let age = |time: Duration| (hedge.call.began + time).saturating_sub(hung.began);
             // A fast success ends the pause, which waiters notice when they next ask for a hedge.
             let success = hedge.took().filter(|&it| it < HUNG_DELAY * 9 / 10).map(age);
-            success.map_or(age(pause + SECOND), |age| age + SECOND.max(age / 8))
+            success.map_or_else(|| age(pause + SECOND), |age| age + SECOND.max(age / 8))
         });
         resumed.fold(overdue, Duration::max)
     }

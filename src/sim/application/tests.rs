@@ -39,6 +39,12 @@ fn joiners_of_a_large_mesh_leave_nothing_stale() {
     assert_pass((0..).filter(|&seed| Plan::new(seed).peers == PEERS_MAX).take(1));
 }
 
+/// One hedge is not needed after all, and another takes over from a `fetch`.
+#[test]
+fn hedge_that_ends_at_once_leaves_the_budget_to_other_keys() {
+    assert_pass([10_340, 11_607, 10_089].into_iter());
+}
+
 #[test]
 fn refresh_keeps_the_attachments_of_the_entry_that_its_loader_saw() {
     for seed in [202, 432] {

@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use self::engine::{Engine, KEY_BYTES_MAX, SweepCursor, VALUE_BYTES_MAX, classify};
-use crate::store::requests::{self, Request};
+use crate::requests::{self, Request};
 use crate::store::{Change, Page, Store, StoreError, Stored};
 
 /// Reads that may wait for the disk at the same time.

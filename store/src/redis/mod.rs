@@ -19,7 +19,8 @@ use redis::{Client, ErrorKind, RedisError, RedisResult, pipe};
 use self::clock::ServerClock;
 pub use self::connection::RedisConnection;
 use self::errors::{has_code, mentions, to_store_error};
-use crate::store::{Change, Page, Store, StoreError, Stored, requests};
+use crate::requests;
+use crate::store::{Change, Page, Store, StoreError, Stored};
 
 /// A store in Redis or a compatible server.
 ///

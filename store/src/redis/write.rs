@@ -20,7 +20,7 @@ use super::errors::{
 };
 use super::{RedisConnection, RedisStore};
 use crate::deadline::WRITE_DEADLINE;
-use crate::store::requests::Request;
+use crate::requests::Request;
 use crate::store::{Change, StoreError, Stored};
 
 /// The default `proto-max-bulk-len`, and half the default `client-query-buffer-limit`.

@@ -12,7 +12,7 @@ use super::param_lists::{ROW_OVERHEAD, impl_statements, split};
 use super::session::{Session, Sessions, Setup, commit};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};
-use crate::store::requests::Request;
+use crate::requests::Request;
 
 /// The database's clock, in milliseconds since the Unix epoch.
 const NOW: &str = "CAST(UNIX_TIMESTAMP(NOW(3)) * 1000 AS SIGNED)";

@@ -69,7 +69,8 @@ macro_rules! impl_store {
                 PAGE_BYTES_MAX, SWEEP_ROWS_MAX, end_of, has_marker, in_order, page, select_marker,
             };
             use super::session::{CALL_TIMEOUT, within};
-            use crate::store::{Change, Page, Store, StoreError, Stored, requests};
+            use crate::requests;
+            use crate::store::{Change, Page, Store, StoreError, Stored};
 
             impl SqlStore<Pool<$database>> {
                 async fn is_read_only(

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::errors::{Class, is_rejected_commit, to_store_error};
 use super::failover::Failover;
+use crate::requests::Request;
 use crate::store::StoreError;
-use crate::store::requests::Request;
 
 /// Ends calls on a silent connection if the caller has no timeout of its own, as in a sweep.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,7 +1,5 @@
 //! The [`Store`] trait: a key-value backend that is independent of caching.
 
-pub(crate) mod requests;
-
 use std::error::Error;
 use std::future::Future;
 use std::time::Duration;
