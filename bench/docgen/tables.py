@@ -186,6 +186,8 @@ def staleness(output: str) -> str:
     faults: dict[str, dict[str, str]] = {}
     for trial in json_lines(output):
         text = f"{trial['stale']} stale, {trial['queries']:,} queries"
+        if "failed_reads" in trial:
+            text += f", {trial['failed_reads']:,} failed reads"
         faults.setdefault(trial["fault"], {})[trial["system"]] = text
     systems = next(iter(faults.values()), {})
     return table(["Fault", *systems], ([fault, *row.values()] for fault, row in faults.items()))

@@ -1,12 +1,14 @@
 //! The PostgreSQL servers, and the table of one trial.
 
+use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use sqlx::postgres::PgPoolOptions;
 use sqlx::{AssertSqlSafe, PgPool, PgTransaction};
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use weft_test_support::postgres::Postgres;
@@ -15,26 +17,62 @@ use crate::wait;
 
 const STANDBY_DELAY: Duration = Duration::from_millis(300);
 
+/// Ten trials, each with a pool for loads and one for writes, stay below PostgreSQL's default limit
+/// of 100 connections.
+const OWN_POOL_CONNECTIONS: u32 = 3;
+
 /// A primary and its delayed standby.
-pub(crate) struct Database {
-    pub(crate) primary: PgPool,
-    standby: PgPool,
-    pub(crate) primary_url: String,
-    _servers: [Postgres; 2],
+pub(crate) struct Servers {
+    pub(crate) shared: Database,
+    _standby: Postgres,
+    primary: Postgres,
 }
 
-impl Database {
+#[derive(Clone)]
+pub(crate) struct Database {
+    pub(crate) primary: PgPool,
+    /// In a trial's own database, the same as `primary`.
+    standby: PgPool,
+    /// Connects to the primary's server even while this database refuses connections.
+    server: PgPool,
+    pub(crate) primary_url: String,
+    /// Limits the writer's pool. Without it, all writes run concurrently.
+    pub(crate) writer_connections: Option<u32>,
+}
+
+impl Servers {
     pub(crate) fn start() -> Result<Self> {
         let primary = Postgres::primary();
         let standby = primary.standby(STANDBY_DELAY);
-        Ok(Self {
-            primary: PgPool::connect_lazy(&primary.url())?,
+        let pool = PgPool::connect_lazy(&primary.url())?;
+        let shared = Database {
+            primary: pool.clone(),
             standby: PgPool::connect_lazy(&standby.url())?,
+            server: pool,
             primary_url: primary.url(),
-            _servers: [standby, primary],
-        })
+            writer_connections: None,
+        };
+        Ok(Self { shared, _standby: standby, primary })
     }
 
+    /// Creates a database whose faults affect no other trial. Give its table the same name.
+    pub(crate) async fn create_database(&self, name: &str) -> Result<Database> {
+        execute(&self.shared.server, format!("CREATE DATABASE {name}")).await?;
+        let primary_url = format!("postgres://weft@{}/{name}?sslmode=disable", self.primary.addr());
+        // Loads wait for a connection until a stall ends.
+        let options = PgPoolOptions::new().acquire_timeout(wait::TIMEOUT);
+        let primary = options.max_connections(OWN_POOL_CONNECTIONS).connect_lazy(&primary_url)?;
+        Ok(Database {
+            standby: primary.clone(),
+            primary,
+            server: self.shared.server.clone(),
+            primary_url,
+            writer_connections: Some(OWN_POOL_CONNECTIONS),
+        })
+    }
+}
+
+impl Database {
     /// Creates a table with `changed` rows for the writer, and as many to show needless reloads.
     pub(crate) async fn create_table(&self, name: &str, changed: i32) -> Result<Table> {
         let rows = format!("SELECT generate_series(0, {}) AS id, 0 AS version", 2 * changed - 1);
@@ -44,8 +82,10 @@ impl Database {
             changed,
             primary: self.primary.clone(),
             standby: self.standby.clone(),
+            server: self.server.clone(),
             source: self.primary.clone(),
             queries: Arc::default(),
+            results: Arc::default(),
             gate: Arc::default(),
         })
     }
@@ -58,9 +98,12 @@ pub(crate) struct Table {
     changed: i32,
     primary: PgPool,
     standby: PgPool,
+    server: PgPool,
     /// The server that loads read.
     source: PgPool,
     queries: Arc<AtomicUsize>,
+    /// The loads that have reached `gate` since it last closed.
+    results: Arc<AtomicUsize>,
     /// Loads pass this after their query.
     gate: Arc<RwLock<()>>,
 }
@@ -78,11 +121,12 @@ impl Table {
         self.changed..2 * self.changed
     }
 
-    /// Reads a row after a cache miss, and counts the query.
+    /// Reads a row after a cache miss, and counts the query even if it fails or is abandoned.
     pub(crate) async fn load(&self, row: i32) -> sqlx::Result<i32> {
         let sql = format!("SELECT version FROM {} WHERE id = {row}", self.name);
-        let version = integer(&self.source, sql).await?;
         self.queries.fetch_add(1, SeqCst);
+        let version = integer(&self.source, sql).await?;
+        self.results.fetch_add(1, SeqCst);
         drop(self.gate.read().await);
         Ok(version)
     }
@@ -106,15 +150,33 @@ impl Table {
 
     /// Keeps loads from returning their results until the guard is dropped.
     pub(crate) async fn hold_loads(&self) -> RwLockWriteGuard<'_, ()> {
+        self.results.store(0, SeqCst);
         self.gate.write().await
     }
 
     /// Blocks updates until the transaction ends.
     pub(crate) async fn lock_rows(&self) -> Result<PgTransaction<'static>> {
-        let mut transaction = self.primary.begin().await?;
-        let sql = format!("SELECT FROM {} FOR UPDATE", self.name);
-        sqlx::query(AssertSqlSafe(sql)).execute(&mut *transaction).await?;
-        Ok(transaction)
+        self.begin_with(format!("SELECT FROM {} FOR UPDATE", self.name)).await
+    }
+
+    /// Blocks loads too, until the transaction ends.
+    pub(crate) async fn lock(&self) -> Result<PgTransaction<'static>> {
+        self.begin_with(format!("LOCK TABLE {}", self.name)).await
+    }
+
+    /// Closes the connections to the table's own database, and has PostgreSQL refuse new ones.
+    pub(crate) async fn refuse_connections(&self) -> Result<()> {
+        self.allow_connections(false).await?;
+        let sessions = format!("pg_stat_activity WHERE datname = '{}'", self.name);
+        let sql = format!("SELECT count(pg_terminate_backend(pid))::int FROM {sessions}");
+        wait::until("the sessions have ended", async || {
+            Ok(integer(&self.server, sql.clone()).await? == 0)
+        })
+        .await
+    }
+
+    pub(crate) async fn accept_connections(&self) -> Result<()> {
+        self.allow_connections(true).await
     }
 
     /// Directs loads to the standby, once it has the table.
@@ -132,8 +194,8 @@ impl Table {
         execute(&self.standby, "SELECT pg_wal_replay_resume()".into()).await
     }
 
-    pub(crate) async fn wait_for_queries(&self, count: usize) -> Result<()> {
-        wait::until("the loads have read", async || Ok(self.queries.load(SeqCst) >= count)).await
+    pub(crate) async fn wait_for_held_loads(&self, count: usize) -> Result<()> {
+        wait::until("the loads have read", async || Ok(self.results.load(SeqCst) >= count)).await
     }
 
     pub(crate) async fn wait_for_blocked_updates(&self) -> Result<()> {
@@ -145,13 +207,35 @@ impl Table {
         wait_for_count(&self.source, &format!("{} WHERE version > 0", self.name), self.changed)
             .await
     }
+
+    async fn begin_with(&self, sql: String) -> Result<PgTransaction<'static>> {
+        let mut transaction = self.primary.begin().await?;
+        sqlx::query(AssertSqlSafe(sql)).execute(&mut *transaction).await?;
+        Ok(transaction)
+    }
+
+    async fn allow_connections(&self, allow: bool) -> Result<()> {
+        let sql = format!("ALTER DATABASE {} ALLOW_CONNECTIONS {allow}", self.name);
+        execute(&self.server, sql).await
+    }
+}
+
+/// Marks the error of an update that was never sent, and so has changed nothing.
+#[derive(Debug)]
+pub(crate) struct NotConnected;
+
+impl fmt::Display for NotConnected {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("cannot connect to the database")
+    }
 }
 
 /// Changes a row in autocommit mode, and returns its new version.
-pub(crate) async fn update(primary: &PgPool, table: &str, row: i32) -> sqlx::Result<i32> {
+pub(crate) async fn update(primary: &PgPool, table: &str, row: i32) -> Result<i32> {
+    let mut connection = primary.acquire().await.context(NotConnected)?;
     let sql =
         format!("UPDATE {table} SET version = version + 1 WHERE id = {row} RETURNING version");
-    integer(primary, sql).await
+    Ok(sqlx::query_scalar(AssertSqlSafe(sql)).fetch_one(&mut *connection).await?)
 }
 
 pub(crate) async fn execute(server: &PgPool, sql: String) -> Result<()> {

@@ -14,6 +14,8 @@ pub(crate) struct Fault {
     pub(crate) name: &'static str,
     /// The systems in which a stale value fails the benchmark.
     pub(crate) covered_by: &'static [System],
+    /// Whether it lasts for [`Trial::fault_duration`], in a database of the trial's own.
+    pub(crate) is_lasting: bool,
     pub(crate) inject: fn(&mut Trial) -> LocalBoxFuture<'_, Result<()>>,
 }
 
@@ -21,32 +23,50 @@ pub(crate) const FAULTS: &[Fault] = &[
     Fault {
         name: "Racing loads",
         covered_by: &[Weft, WeftRepeating, WeftSource],
+        is_lasting: false,
         inject: |trial| Box::pin(racing_loads(trial)),
     },
     Fault {
         name: "Cancelled write",
         covered_by: &[Weft, WeftRepeating, WeftSource],
+        is_lasting: false,
         inject: |trial| Box::pin(cancelled_write(trial)),
     },
     Fault {
         name: "Lagging standby",
         covered_by: &[WeftRepeating],
+        is_lasting: false,
         inject: |trial| Box::pin(lagging_standby(trial)),
     },
     Fault {
         name: "Killed writer",
         covered_by: &[WeftRepeating, WeftSource],
+        is_lasting: false,
         inject: |trial| Box::pin(killed_writer(trial)),
     },
     Fault {
         name: "Dropped connection",
         covered_by: &[Weft, WeftRepeating, WeftSource],
+        is_lasting: false,
         inject: |trial| Box::pin(dropped_connection(trial)),
     },
     Fault {
         name: "Write that bypasses the application",
         covered_by: &[WeftSource],
+        is_lasting: false,
         inject: |trial| Box::pin(bypassing_write(trial)),
+    },
+    Fault {
+        name: "Database outage",
+        covered_by: &[Weft, WeftRepeating, WeftSource],
+        is_lasting: true,
+        inject: |trial| Box::pin(outage(trial)),
+    },
+    Fault {
+        name: "Database stall",
+        covered_by: &[Weft, WeftRepeating, WeftSource],
+        is_lasting: true,
+        inject: |trial| Box::pin(stall(trial)),
     },
 ];
 
@@ -54,6 +74,7 @@ pub(crate) const FAULTS: &[Fault] = &[
 pub(crate) const SOLE_ACKNOWLEDGER: Fault = Fault {
     name: "Killed writer, one acknowledger",
     covered_by: &[WeftRepeating],
+    is_lasting: false,
     inject: |trial| Box::pin(sole_acknowledger(trial)),
 };
 
@@ -62,7 +83,7 @@ async fn racing_loads(trial: &mut Trial) -> Result<()> {
     trial.warm(trial.table.unchanged_rows()).await?;
     let held = trial.table.hold_loads().await;
     let write = async {
-        trial.table.wait_for_queries(trial.copies()).await?;
+        trial.table.wait_for_held_loads(trial.copies()).await?;
         trial.write().await?;
         trial.catch_up().await?;
         drop(held);
@@ -131,4 +152,41 @@ async fn dropped_connection(trial: &mut Trial) -> Result<()> {
     trial.network.reconnect_readers();
     // Without the token, which would tell Weft's readers what they missed.
     trial.catch_up_to(None).await
+}
+
+/// The database refuses connections. The writer retries before each round of reads, and succeeds
+/// once the outage is over.
+async fn outage(trial: &mut Trial) -> Result<()> {
+    trial.warm(trial.table.rows()).await?;
+    trial.table.refuse_connections().await?;
+    let retry = async || {
+        trial.writer.request(Request::Begin).await?;
+        trial.writer.request(Request::FinishRefused).await?;
+        trial.catch_up_with_writer().await
+    };
+    tokio::try_join!(trial.read_each_second(retry), wait_out(trial))?;
+    trial.count_failed_reads();
+    trial.table.accept_connections().await?;
+    trial.write().await?;
+    trial.catch_up().await
+}
+
+/// Just after the writes, a lock on the table blocks every load, as a migration does.
+async fn stall(trial: &mut Trial) -> Result<()> {
+    trial.warm(trial.table.rows()).await?;
+    trial.write().await?;
+    trial.catch_up().await?;
+    let lock = trial.table.lock().await?;
+    let unlock = async {
+        wait_out(trial).await?;
+        trial.count_failed_reads();
+        Ok(lock.rollback().await?)
+    };
+    tokio::try_join!(trial.read_each_second(async || Ok(())), unlock)?;
+    Ok(())
+}
+
+async fn wait_out(trial: &Trial) -> Result<()> {
+    tokio::time::sleep(trial.fault_duration).await;
+    Ok(())
 }

@@ -29,13 +29,13 @@ use tokio::sync::Mutex;
 use crate::faults::{FAULTS, Fault, SOLE_ACKNOWLEDGER};
 use crate::report::Outcome;
 use crate::system::System;
-use crate::trial::{Setting, Trial};
+use crate::trial::{Scale, Setting, Trial};
 
 /// How long readers keep reading after a fault. Weft invalidates a cancelled write for 36 s, and
 /// `repeat_after` adds up to 6.5 s, so this includes every query that they cause.
 const OBSERVATION: Duration = Duration::from_secs(45);
-const CHANGED_ROWS: i32 = 20;
-const CHANGED_ROWS_QUICK: i32 = 3;
+const FULL: Scale = Scale { changed_rows: 20, fault_duration: Duration::from_secs(30) };
+const QUICK: Scale = Scale { changed_rows: 3, fault_duration: Duration::from_secs(3) };
 
 const EXIT_FAILED: u8 = 4;
 const EXIT_INTERRUPTED: u8 = 130;
@@ -48,7 +48,7 @@ const EXIT_INTERRUPTED: u8 = 130;
 #[derive(Parser)]
 #[command(bin_name = "scripts/bench-local.sh staleness")]
 struct Args {
-    /// Use fewer rows and stop early, which omits the later queries
+    /// Use fewer rows and shorter faults, and stop early, which omits the later queries
     #[arg(long)]
     quick: bool,
     /// Only kill a writer whose announcements reach no peer except an agent run from this binary
@@ -121,15 +121,14 @@ async fn compare(args: &Args) -> Result<ExitCode> {
         None => (FAULTS, &System::ALL),
     };
     eprintln!("staleness: starting PostgreSQL and Redis");
-    let rows = if args.quick { CHANGED_ROWS_QUICK } else { CHANGED_ROWS };
-    let setting = Setting::start(rows, agent)?;
+    let setting = Setting::start(if args.quick { QUICK } else { FULL }, agent)?;
 
-    // Trials wait concurrently, but inject their faults in turn because they share the servers.
+    // Trials wait concurrently, but those that share a database inject their faults in turn.
     let turn = Mutex::new(());
     let measure = async |number, fault: &Fault, system: System| {
-        let mut trial = Trial::start(&setting, number, system).await?;
+        let mut trial = Trial::start(&setting, number, system, fault.is_lasting).await?;
         {
-            let _turn = turn.lock().await;
+            let _turn = if fault.is_lasting { None } else { Some(turn.lock().await) };
             eprintln!("staleness: {}: {}", fault.name, system.name());
             (fault.inject)(&mut trial).await?;
         }
@@ -139,12 +138,17 @@ async fn compare(args: &Args) -> Result<ExitCode> {
         let counts = trial.observe(at_least, at_most).await?;
         anyhow::Ok(Outcome { fault: fault.name, system: system.name(), must_be_fresh, counts })
     };
-    let pairs = faults.iter().flat_map(|fault| systems.iter().map(move |system| (fault, *system)));
-    let trials = pairs.enumerate().map(async |(number, (fault, system))| {
-        let outcome = measure(number, fault, system).await;
-        outcome.with_context(|| format!("{}: {}", fault.name, system.name()))
-    });
-    let outcomes = try_join_all(trials).await?;
+    // One thread relays the packets of all trials, so the lasting faults wait for the others to end.
+    let mut outcomes = Vec::new();
+    for batch in faults.chunk_by(|a, b| a.is_lasting == b.is_lasting) {
+        let pairs =
+            batch.iter().flat_map(|fault| systems.iter().map(move |system| (fault, *system)));
+        let trials = (outcomes.len()..).zip(pairs).map(async |(number, (fault, system))| {
+            let outcome = measure(number, fault, system).await;
+            outcome.with_context(|| format!("{}: {}", fault.name, system.name()))
+        });
+        outcomes.extend(try_join_all(trials).await?);
+    }
     match args.output {
         Format::Table => report::print_table(&outcomes)?,
         Format::Json => report::print_json(&outcomes)?,

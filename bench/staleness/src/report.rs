@@ -25,12 +25,14 @@ impl Outcome {
 pub(crate) fn print_table(outcomes: &[Outcome]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     for group in outcomes.chunk_by(|a, b| a.fault == b.fault) {
-        writeln!(out, "\n{:36}{:>10}{:>10}", group[0].fault, "left stale", "queries")?;
+        let failed = if group[0].counts.failed_reads.is_some() { "  failed reads" } else { "" };
+        writeln!(out, "\n{:36}{:>10}{:>10}{failed}", group[0].fault, "left stale", "queries")?;
         for outcome in group {
-            let Counts { stale, values, queries } = outcome.counts;
+            let Counts { stale, values, queries, failed_reads } = outcome.counts;
             let stale = format!("{stale} of {values}");
+            let failed = failed_reads.map(|count| format!("{count:>14}")).unwrap_or_default();
             let verdict = if outcome.has_failed() { "  FAIL" } else { "" };
-            writeln!(out, "  {:34}{stale:>10}{queries:>10}{verdict}", outcome.system)?;
+            writeln!(out, "  {:34}{stale:>10}{queries:>10}{failed}{verdict}", outcome.system)?;
         }
     }
     Ok(())

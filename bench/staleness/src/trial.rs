@@ -1,16 +1,17 @@
 //! One system under one fault, with its own table, network, readers and writer.
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use serde::Serialize;
 use weft_test_support::servers::Server;
 
-use crate::database::{Database, Table};
+use crate::database::{Servers, Table};
 use crate::follower::Follower;
 use crate::network::{AGENT, Addresses, Network, READERS, WRITER};
 use crate::system::{Client, ClientConfig, System};
@@ -19,18 +20,25 @@ use crate::writer::{Request, Writer, WriterConfig};
 /// Short enough that each of Weft's repeated invalidations causes its own reload.
 const READ_INTERVAL: Duration = Duration::from_millis(250);
 
+#[derive(Clone, Copy)]
+pub(crate) struct Scale {
+    pub(crate) changed_rows: i32,
+    /// The duration of an outage or a stall, in whole seconds.
+    pub(crate) fault_duration: Duration,
+}
+
 /// The servers and parameters that all trials share.
 pub(crate) struct Setting {
-    database: Database,
+    postgres: Servers,
     redis: Server,
-    changed_rows: i32,
+    scale: Scale,
     /// A `weft` binary whose agent joins each mesh.
     agent: Option<PathBuf>,
 }
 
 impl Setting {
-    pub(crate) fn start(changed_rows: i32, agent: Option<PathBuf>) -> Result<Self> {
-        Ok(Self { redis: Server::redis(&[]), database: Database::start()?, changed_rows, agent })
+    pub(crate) fn start(scale: Scale, agent: Option<PathBuf>) -> Result<Self> {
+        Ok(Self { redis: Server::redis(&[]), postgres: Servers::start()?, scale, agent })
     }
 }
 
@@ -42,6 +50,9 @@ pub(crate) struct Counts {
     pub(crate) values: usize,
     /// The loads since the caches were warm.
     pub(crate) queries: usize,
+    /// The reads during a lasting fault that had no value by its end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) failed_reads: Option<usize>,
 }
 
 pub(crate) struct Trial {
@@ -50,15 +61,29 @@ pub(crate) struct Trial {
     pub(crate) writer: Writer,
     pub(crate) table: Table,
     pub(crate) network: Network,
+    pub(crate) fault_duration: Duration,
+    /// The reads of [`Self::read_each_second`] that have failed or are still waiting.
+    unanswered_reads: Cell<usize>,
+    failed_reads: Cell<Option<usize>>,
     follower: Option<Follower>,
     _agent: Option<Server>,
 }
 
 impl Trial {
     /// Starts the readers and the writer, and waits until they are in a steady state.
-    pub(crate) async fn start(setting: &Setting, number: usize, system: System) -> Result<Self> {
+    pub(crate) async fn start(
+        setting: &Setting,
+        number: usize,
+        system: System,
+        has_own_database: bool,
+    ) -> Result<Self> {
         let name = format!("trial_{number}");
-        let table = setting.database.create_table(&name, setting.changed_rows).await?;
+        let database = if has_own_database {
+            setting.postgres.create_database(&name).await?
+        } else {
+            setting.postgres.shared.clone()
+        };
+        let table = database.create_table(&name, setting.scale.changed_rows).await?;
         let network = Network::start(setting.redis.addr()).await?;
         let addresses = network.addresses(AGENT)?;
         let agent = setting.agent.as_ref().map(|binary| start_agent(binary, &name, addresses));
@@ -70,7 +95,8 @@ impl Trial {
         };
         let writer = Writer::start(&WriterConfig {
             client: config(WRITER)?,
-            primary_url: setting.database.primary_url.clone(),
+            primary_url: database.primary_url.clone(),
+            connections: database.writer_connections,
             rows: table.changed_rows(),
         })?;
         let readers = (0..READERS).map(async |host| Client::start(&config(host)?).await);
@@ -78,10 +104,21 @@ impl Trial {
             if !has_source {
                 return Ok(None);
             }
-            Follower::start(&setting.database, &config(AGENT)?).await.map(Some)
+            Follower::start(&database, &config(AGENT)?).await.map(Some)
         };
         let (readers, follower) = tokio::try_join!(try_join_all(readers), follower)?;
-        let trial = Self { system, readers, writer, table, network, follower, _agent: agent };
+        let trial = Self {
+            system,
+            readers,
+            writer,
+            table,
+            network,
+            fault_duration: setting.scale.fault_duration,
+            unanswered_reads: Cell::new(0),
+            failed_reads: Cell::new(None),
+            follower,
+            _agent: agent,
+        };
         trial.catch_up().await?;
         try_join_all(trial.readers.iter().map(Client::settle)).await?;
         Ok(trial)
@@ -98,6 +135,35 @@ impl Trial {
         let reads =
             readers.flat_map(|reader| rows.clone().map(|row| reader.read(&self.table, row)));
         try_join_all(reads).await
+    }
+
+    /// For each second of a lasting fault, calls `prepare` and has every reader read every row.
+    /// Like the requests of a service, reads do not wait for earlier ones. None is cancelled.
+    pub(crate) async fn read_each_second(
+        &self,
+        prepare: impl AsyncFn() -> Result<()>,
+    ) -> Result<()> {
+        let read = async |reader: &Client, row| {
+            self.unanswered_reads.update(|count| count + 1);
+            if reader.read(&self.table, row).await.is_ok() {
+                self.unanswered_reads.update(|count| count - 1);
+            }
+        };
+        let round = async |second| {
+            tokio::time::sleep(Duration::from_secs(second)).await;
+            prepare().await?;
+            let readers = self.readers.iter();
+            join_all(readers.flat_map(|reader| self.table.rows().map(|row| read(reader, row))))
+                .await;
+            anyhow::Ok(())
+        };
+        try_join_all((0..self.fault_duration.as_secs()).map(round)).await?;
+        Ok(())
+    }
+
+    /// Marks the end of a lasting fault. The reads that have no value by now have failed.
+    pub(crate) fn count_failed_reads(&self) {
+        self.failed_reads.set(Some(self.unanswered_reads.get()));
     }
 
     /// Fills the caches, without counting the queries.
@@ -119,6 +185,11 @@ impl Trial {
         if let Some(follower) = &self.follower {
             self.catch_up_to(Some(&follower.token().await?)).await?;
         }
+        self.catch_up_with_writer().await
+    }
+
+    /// Like [`Self::catch_up`], but omits the follower, and so needs no database.
+    pub(crate) async fn catch_up_with_writer(&self) -> Result<()> {
         self.catch_up_to(self.writer.request(Request::Token).await?.as_deref()).await
     }
 
@@ -145,7 +216,8 @@ impl Trial {
             let stale = read.iter().zip(expected.iter().cycle()).filter(|(a, b)| a != b).count();
             if elapsed >= if stale == 0 { at_least } else { at_most } {
                 let values = self.table.changed_rows().len() * READERS;
-                return Ok(Counts { stale, values, queries: self.table.take_queries() });
+                let (queries, failed_reads) = (self.table.take_queries(), self.failed_reads.get());
+                return Ok(Counts { stale, values, queries, failed_reads });
             }
             tokio::time::sleep(READ_INTERVAL).await;
         }

@@ -8,7 +8,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::process::{Child, Command};
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 use sqlx::postgres::PgPoolOptions;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -16,7 +16,7 @@ use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use crate::database;
+use crate::database::{self, NotConnected};
 use crate::system::{Client, ClientConfig};
 use crate::wait::TIMEOUT;
 
@@ -26,6 +26,8 @@ type Channel = Lines<BufReader<UnixStream>>;
 pub(crate) struct WriterConfig {
     pub(crate) client: ClientConfig,
     pub(crate) primary_url: String,
+    /// The size of the pool. By default, each row has a connection.
+    pub(crate) connections: Option<u32>,
     pub(crate) rows: Range<i32>,
 }
 
@@ -37,6 +39,8 @@ pub(crate) enum Request {
     BeginAndHang,
     /// Waits until the writes have returned.
     Finish,
+    /// Like `Finish`, but the database must have refused each write's connection.
+    FinishRefused,
     /// Drops the writes' futures, as a server does when a request times out.
     Cancel,
     /// Returns [`Client::token`].
@@ -99,6 +103,12 @@ pub(crate) async fn serve(config: &str) -> Result<()> {
                     result??;
                 }
             }
+            Request::FinishRefused => {
+                while let Some(result) = writes.join_next().await {
+                    let was_refused = result?.is_err_and(|error| error.is::<NotConnected>());
+                    ensure!(was_refused, "a write was not refused during the outage");
+                }
+            }
             Request::Cancel => writes.shutdown().await,
             Request::Token => response = client.token().await?,
         }
@@ -109,8 +119,9 @@ pub(crate) async fn serve(config: &str) -> Result<()> {
 
 fn begin(config: &WriterConfig, client: &Arc<Client>, hangs: bool) -> Result<JoinSet<Result<()>>> {
     // The pool closes with the last write, which frees its connections for the next trial.
-    let pool = PgPoolOptions::new().max_connections(config.rows.len().try_into()?);
-    let pool = pool.connect_lazy(&config.primary_url)?;
+    let connections = config.connections.unwrap_or(config.rows.len().try_into()?);
+    let pool =
+        PgPoolOptions::new().max_connections(connections).connect_lazy(&config.primary_url)?;
     let write = |row| {
         let (client, pool, table) = (Arc::clone(client), pool.clone(), config.client.name.clone());
         let update = async move {

@@ -8,9 +8,15 @@ use serde_json::Value;
 
 /// Three rows on each of three readers.
 const ALL: u64 = 9;
+/// The duration of an outage, in which each value is read once a second.
+const SECONDS: u64 = 3;
 
 /// Asserts that a run passes, cleans up, and has these stale counts for each fault and system.
-fn assert_stale<const SYSTEMS: usize>(args: &[&str], expected: &[(&str, [u64; SYSTEMS])]) {
+/// Returns the results of its trials.
+fn assert_stale<const SYSTEMS: usize>(
+    args: &[&str],
+    expected: &[(&str, [u64; SYSTEMS])],
+) -> Vec<Value> {
     let directory = tempfile::tempdir().expect("a directory");
     // Under root, PostgreSQL runs as another user.
     fs::set_permissions(&directory, Permissions::from_mode(0o755)).expect("a new directory");
@@ -24,11 +30,13 @@ fn assert_stale<const SYSTEMS: usize>(args: &[&str], expected: &[(&str, [u64; SY
     assert!(output.status.success(), "{}{stdout}", String::from_utf8_lossy(&output.stderr));
 
     let trials = stdout.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-    let actual = trials.map(|trial| format!("{} {}", trial["fault"], trial["stale"]));
+    let trials = Vec::from_iter(trials);
+    let actual = trials.iter().map(|trial| format!("{} {}", trial["fault"], trial["stale"]));
     let expected =
         expected.iter().flat_map(|(fault, row)| row.map(|stale| format!("{fault:?} {stale}")));
     assert_eq!(Vec::from_iter(actual), Vec::from_iter(expected), "{stdout}");
     assert_eq!(fs::read_dir(&directory).expect("a directory").count(), 0, "files were left behind");
+    trials
 }
 
 #[test]
@@ -41,8 +49,20 @@ fn each_system_survives_only_the_faults_that_it_covers() {
         ("Killed writer", [ALL, 0, 0, ALL, ALL]),
         ("Dropped connection", [0, 0, 0, 0, 0]),
         ("Write that bypasses the application", [ALL, ALL, 0, ALL, ALL]),
+        ("Database outage", [0, 0, 0, 0, 0]),
+        ("Database stall", [0, 0, 0, 0, 0]),
     ];
-    assert_stale(&[], &expected);
+    let trials = assert_stale(&[], &expected);
+
+    let failed_reads = |fault: &str| {
+        let row = trials.iter().filter(|trial| trial["fault"] == fault);
+        Vec::from_iter(row.map(|trial| trial["failed_reads"].as_u64().expect("a count")))
+    };
+    // A refused write invalidates nothing, unless it was announced.
+    assert_eq!(failed_reads("Database outage"), [0, ALL * SECONDS, 0, 0, 0]);
+    // On a busy machine, a read of another row can also be waiting when the stall ends.
+    let stalled = failed_reads("Database stall");
+    assert!(stalled.iter().all(|&failed| failed >= ALL), "{stalled:?}");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::wait::{self, TIMEOUT};
 pub(crate) const NAMESPACE: &str = "rows";
 
 /// Changes a row in the database when it is awaited, and returns the new value.
-pub(crate) type Update = BoxFuture<'static, sqlx::Result<i32>>;
+pub(crate) type Update = BoxFuture<'static, Result<i32>>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum System {

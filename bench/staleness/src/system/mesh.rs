@@ -1,12 +1,12 @@
-//! Weft, with `get_or_load` and `write_through`.
+//! Weft, with the calls of the README's example.
 
 use std::time::Duration;
 
 use anyhow::Result;
-use weft::{Cache, Mesh};
+use weft::{Cache, Mesh, key};
 
 use super::config::{ClientConfig, NAMESPACE, System, Update};
-use crate::database::Table;
+use crate::database::{NotConnected, Table};
 use crate::wait::TIMEOUT;
 
 /// Must exceed the standby's lag, and the time from an announcement to its commit.
@@ -34,12 +34,19 @@ impl Peer {
     }
 
     pub(super) async fn read(&self, table: &Table, row: i32) -> Result<i32> {
-        let table = table.clone();
-        Ok(self.cache.get_or_load(row.to_string(), async move || table.load(row).await).await?)
+        Ok(self.cache.read_through(key(row), || table.load(row)).await?)
     }
 
     pub(super) async fn write(&self, row: i32, update: Update) -> Result<()> {
-        self.cache.write_through(row.to_string(), || update).await?;
+        let write = self.cache.begin_write(key(row)).await?;
+        let value = match update.await {
+            Err(error) if error.is::<NotConnected>() => {
+                write.cancel();
+                return Err(error);
+            }
+            result => result?,
+        };
+        write.commit_value(value).await?;
         Ok(())
     }
 
