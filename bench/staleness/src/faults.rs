@@ -3,8 +3,11 @@
 //! Each step waits for the previous one to take effect, so every row meets the fault at the worst
 //! moment, in every system. A fault returns once its writes are visible to loads.
 
+use std::time::Duration;
+
 use anyhow::Result;
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, join_all};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::system::System::{self, Weft, WeftRepeating, WeftSource};
 use crate::trial::Trial;
@@ -159,12 +162,15 @@ async fn dropped_connection(trial: &mut Trial) -> Result<()> {
 async fn outage(trial: &mut Trial) -> Result<()> {
     trial.warm(trial.table.rows()).await?;
     trial.table.refuse_connections().await?;
-    let retry = async || {
+    let start = Instant::now();
+    // Rounds never overlap, so a busy machine does not let them share their failing loads.
+    for second in 1..=trial.fault_duration.as_secs() {
         trial.writer.request(Request::Begin).await?;
         trial.writer.request(Request::FinishRefused).await?;
-        trial.catch_up_with_writer().await
-    };
-    tokio::try_join!(trial.read_each_second(retry), wait_out(trial))?;
+        trial.catch_up_with_writer().await?;
+        trial.attempt_reads().await;
+        sleep_until(start + Duration::from_secs(second)).await;
+    }
     trial.count_failed_reads();
     trial.table.accept_connections().await?;
     trial.write().await?;
@@ -177,16 +183,15 @@ async fn stall(trial: &mut Trial) -> Result<()> {
     trial.write().await?;
     trial.catch_up().await?;
     let lock = trial.table.lock().await?;
+    // Like the requests of a service, reads keep arriving while earlier ones wait.
+    let rounds = (0..trial.fault_duration.as_secs()).map(async |second| {
+        sleep(Duration::from_secs(second)).await;
+        trial.attempt_reads().await;
+    });
     let unlock = async {
-        wait_out(trial).await?;
+        sleep(trial.fault_duration).await;
         trial.count_failed_reads();
-        Ok(lock.rollback().await?)
+        lock.rollback().await
     };
-    tokio::try_join!(trial.read_each_second(async || Ok(())), unlock)?;
-    Ok(())
-}
-
-async fn wait_out(trial: &Trial) -> Result<()> {
-    tokio::time::sleep(trial.fault_duration).await;
-    Ok(())
+    Ok(tokio::join!(join_all(rounds), unlock).1?)
 }

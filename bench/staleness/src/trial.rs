@@ -62,7 +62,7 @@ pub(crate) struct Trial {
     pub(crate) table: Table,
     pub(crate) network: Network,
     pub(crate) fault_duration: Duration,
-    /// The reads of [`Self::read_each_second`] that have failed or are still waiting.
+    /// The reads of [`Self::attempt_reads`] that have failed or are still waiting.
     unanswered_reads: Cell<usize>,
     failed_reads: Cell<Option<usize>>,
     follower: Option<Follower>,
@@ -137,28 +137,16 @@ impl Trial {
         try_join_all(reads).await
     }
 
-    /// For each second of a lasting fault, calls `prepare` and has every reader read every row.
-    /// Like the requests of a service, reads do not wait for earlier ones. None is cancelled.
-    pub(crate) async fn read_each_second(
-        &self,
-        prepare: impl AsyncFn() -> Result<()>,
-    ) -> Result<()> {
+    /// Has every reader read every row concurrently, during a lasting fault.
+    pub(crate) async fn attempt_reads(&self) {
         let read = async |reader: &Client, row| {
             self.unanswered_reads.update(|count| count + 1);
             if reader.read(&self.table, row).await.is_ok() {
                 self.unanswered_reads.update(|count| count - 1);
             }
         };
-        let round = async |second| {
-            tokio::time::sleep(Duration::from_secs(second)).await;
-            prepare().await?;
-            let readers = self.readers.iter();
-            join_all(readers.flat_map(|reader| self.table.rows().map(|row| read(reader, row))))
-                .await;
-            anyhow::Ok(())
-        };
-        try_join_all((0..self.fault_duration.as_secs()).map(round)).await?;
-        Ok(())
+        let readers = self.readers.iter();
+        join_all(readers.flat_map(|reader| self.table.rows().map(|row| read(reader, row)))).await;
     }
 
     /// Marks the end of a lasting fault. The reads that have no value by now have failed.
