@@ -138,7 +138,7 @@ async fn compare(args: &Args) -> Result<ExitCode> {
         let counts = trial.observe(at_least, at_most).await?;
         anyhow::Ok(Outcome { fault: fault.name, system: system.name(), must_be_fresh, counts })
     };
-    // One thread relays the packets of all trials, so the lasting faults wait for the others to end.
+    // One thread relays the packets of all trials, so the lasting faults run after the others.
     let mut outcomes = Vec::new();
     for batch in faults.chunk_by(|a, b| a.is_lasting == b.is_lasting) {
         let pairs =
