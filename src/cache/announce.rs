@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use thiserror::Error;
 use weft_proto::wire::note::Priority;
 
@@ -13,12 +14,15 @@ use super::open_write::{Keys, OpenWrite};
 use crate::bugs::StalenessBug;
 use crate::log;
 use crate::ops::{AckError, Acked, Refusal};
-use crate::publish::{Call, CapacityWait, Outgoing, Portion, Publisher, Publishing};
+use crate::publish::{Call, CapacityWait, Outgoing, Portion, Publishing};
 use crate::registry::Invalidation;
 use crate::types::PublishError;
 
 /// Several retransmissions, but short enough to spend inside a transaction.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// An announcement that is younger than the delay divided by this needs no second record, which
+/// would cost reloads. Even on the fastest clock, a repeat is a hundredth later than its delay.
+const REUSE_DIVISOR: u32 = 120;
 
 /// An error returned by [`Write::announce`](crate::Write::announce). The write stays open.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -35,54 +39,68 @@ pub enum AnnounceError {
     Unacknowledged(AckError),
 }
 
-/// Queues a record without applying it here, where it would overtake its own write.
-struct Publish<'a>(&'a Publisher, Outgoing);
+/// Queues a write's record, if there is one, without applying it here, where it would overtake the
+/// write.
+struct Publish<'a, V: Clone + Send + Sync + 'static, K: Keys<V>>(
+    &'a OpenWrite<V, K>,
+    Option<Outgoing>,
+);
 
-impl Call for Publish<'_> {
+impl<V: Clone + Send + Sync + 'static, K: Keys<V>> Call for Publish<'_, V, K> {
     type Done = ();
 
     fn attempt(&mut self, _: Portion) -> Result<(), PublishError> {
-        if let Some(mut slots) = self.0.try_reserve(self.1.keys(), Priority::Normal)? {
-            slots.push(self.1.clone());
+        let Self(OpenWrite { shared, announced_at, .. }, Some(record)) = self else {
+            return Ok(());
+        };
+        if let Some(mut slots) = shared.publisher.try_reserve(record.keys(), Priority::Normal)? {
+            announced_at.store(shared.registry.time().now().as_nanos(), Relaxed);
+            slots.push(record.clone());
         }
         Ok(())
     }
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
-        self.0.wait_for_capacity()
+        self.0.shared.publisher.wait_for_capacity()
     }
 }
 
 impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
-    /// Starts an announcement, and returns its record unless the write is local.
-    fn announcement(&self) -> Option<Outgoing> {
-        let mut record = self.slot.as_ref().map(|_| self.record())?;
-        self.announced_at.store(self.shared.registry.time().now().as_nanos(), Relaxed);
+    /// Starts an announcement, and returns its record.
+    fn announcement(&self) -> Outgoing {
+        let mut record = self.record();
         // This peer needs the repeat too, if the write hangs after its commit.
         Invalidation::of_write(&record, |it| self.shared.repeat_later(false, it));
         Arc::make_mut(record.note.get_or_insert_default()).urgent = true;
-        Some(record)
+        record
     }
 
     pub(super) async fn announce(&self) -> Result<(), AnnounceError> {
-        self.shared.repeats.as_ref().ok_or(AnnounceError::NeedsRepeat)?;
-        let Some(record) = self.announcement() else { return Ok(()) };
-        self.shared.announce(record).await
+        let delay = self.shared.repeats.as_ref().ok_or(AnnounceError::NeedsRepeat)?.delay;
+        if self.slot.is_none() {
+            return Ok(());
+        }
+        let (at, now) = (self.announced_at.load(Relaxed), self.shared.registry.time().now());
+        let age = Duration::from_nanos(now.as_nanos().saturating_sub(at));
+        let record = (at == 0 || age > delay / REUSE_DIVISOR).then(|| self.announcement());
+        self.shared.acknowledged(Box::pin(Publishing::new(Publish(self, record)))).await
     }
 
     /// Announces the write without waiting for capacity or an acknowledgement.
     #[cold]
     pub(super) fn announce_now(&self) {
-        let Some(record) = self.announcement() else { return };
-        if let Err(error) = Publish(&self.shared.publisher, record).attempt(Portion::Whole) {
+        let record = self.slot.as_ref().map(|_| self.announcement());
+        if let Err(error) = Publish(self, record).attempt(Portion::Whole) {
             self.shared.count_unacknowledged(&error.into());
         }
     }
 }
 
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
-    async fn announce(&self, record: Outgoing) -> Result<(), AnnounceError> {
-        let publish = Box::pin(Publishing::new(Publish(&self.publisher, record)));
+    async fn acknowledged(
+        &self,
+        publish: BoxFuture<'_, Result<(), PublishError>>,
+    ) -> Result<(), AnnounceError> {
         if StalenessBug::AnnouncesWithoutAck.is_injected() {
             return publish.await.or(Ok(()));
         }

@@ -386,7 +386,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// A load that exceeds it is dropped, and all of its callers get
     /// [`LoadError::TimedOut`](crate::LoadError::TimedOut). This works on any executor, but not on
     /// a cache inherited through a fork. It is also the default
-    /// [`hard_timeout`](crate::loading::LoadingBuilder::hard_timeout) of a loading cache.
+    /// [`hard_timeout`](crate::loading::LoadingBuilder::hard_timeout) of a loading cache. The
+    /// query of a dropped load may still run, so also set a statement timeout or limit the pool.
     ///
     /// Without a limit, a load is overdue after five seconds. If a successful load of the cache has
     /// taken longer, it is overdue after twice that time, until that load's key loads faster. One

@@ -342,7 +342,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// [`announce_writes`](crate::CacheBuilder::announce_writes), this announces the cascade, but
     /// only [`announce`](Self::announce) waits until a peer has it.
     pub fn cascade(mut self) -> Self {
-        self.0.keys.cascade = true;
+        (self.0.keys.cascade, self.0.announced_at) = (true, 0.into());
         if self.0.shared.config.announce_writes.is_some() {
             self.0.announce_now();
         }

@@ -20,6 +20,7 @@ simulated![
     every_load_obeys_load_timeout,
     every_load_is_fenced_by_a_repeat,
     cascade_is_announced_with_its_dependents,
+    announce_publishes_only_if_the_last_announcement_has_aged,
 ];
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -170,6 +171,17 @@ async fn cascade_is_announced_with_its_dependents() {
     crash(&meshes[0]);
     sleep(3 * SECOND).await;
     assert_eq!(reader.get("ann"), None);
+}
+
+async fn announce_publishes_only_if_the_last_announcement_has_aged() {
+    let (_meshes, [writer, reader]) =
+        pair(|it| it.repeat_after(3 * SECOND).announce_writes()).await;
+    let write = writer.begin_write("ann").await.unwrap();
+    assert!(reader.reserve("ann").fill(1));
+    for expected in [Some(1), None] {
+        assert_eq!((write.announce().await, reader.get("ann")), (Ok(()), expected));
+        sleep(SECOND / 30).await;
+    }
 }
 
 async fn every_write_covers_a_lagging_replica_with_repeat_after() {

@@ -91,6 +91,7 @@ fn announcement_fails_without_an_acknowledger_unless_the_peer_is_alone() {
     let write = users.begin_write_all(["ann", "bob"]).try_now().unwrap();
     assert_eq!(sim.block_on(write.announce()), Ok(()));
     sim.crash(PeerAt(1));
+    sim.run_for(SECOND / 100);
     let silent = sim.block_on(write.announce());
     assert!(matches!(silent, Err(AnnounceError::Unacknowledged(AckError::Unconfirmed { .. }))));
     sim.run_for(20 * SECOND);
