@@ -53,7 +53,7 @@ pub(super) struct Doubt {
     dropped: (u64, u64),
     /// The index of the next of the [`ROUNDS`].
     round: usize,
-    /// The end of an overflow, whose flushes the last round follows in case they are of inner caches.
+    /// The end of an overflow. The last round follows its flushes, which may be of inner caches.
     overflow_end: u64,
     /// One turn for each [`SLOT`] with earlier drops, of which there are at most 24.
     earlier: VecDeque<Turn>,

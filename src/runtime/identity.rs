@@ -1,11 +1,13 @@
 //! Tells the application's tasks apart.
 
+#[cfg(feature = "sim")]
+use std::cell::Cell;
 use std::hash::{Hash as _, Hasher};
 
 #[cfg(feature = "sim")]
 thread_local! {
     /// The simulated task that this thread is polling.
-    pub(crate) static SIMULATED_TASK: std::cell::Cell<Option<u64>> = const { std::cell::Cell::new(None) };
+    pub(crate) static SIMULATED_TASK: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// Extracts the number of a task's ID, which tokio reveals only through `Hash`.

@@ -97,7 +97,7 @@ where
         Self { cache, hash, key, timeout, arrival, abandoned, was_refused, overdue, elder }
     }
 
-    /// Waits until a load with the error type `O` ends or may be hedged, unless there is one to join.
+    /// Waits until a load with the error type `O` ends or may be hedged, unless one can be joined.
     pub async fn observe<O: 'static>(&self) {
         let Self { cache, hash, key, .. } = *self;
         if let Some(other) = Observer::find(cache, hash, key, |error| error == TypeId::of::<O>())

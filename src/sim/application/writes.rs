@@ -14,7 +14,7 @@ use crate::ops::Invalidate;
 use crate::sim::links::nanos;
 use crate::sim::wake_flag::lock;
 
-/// With `announce_writes`, a write continues after an announcement has timed out, which takes longer than this.
+/// A write continues after its automatic announcement has timed out, which takes longer than this.
 const ANNOUNCEMENT_MAX: Duration = Duration::from_millis(850);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
