@@ -437,7 +437,7 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
 
     fn lacks(limit: HedgeLimit) -> bool {
         match limit {
-            HedgeLimit::Patience => StalenessBug::ForgetsSlowLoads.is_injected(),
+            HedgeLimit::SlowLoads => StalenessBug::ForgetsSlowLoads.is_injected(),
             _ => StalenessBug::HedgesEveryLoad.is_injected(),
         }
     }

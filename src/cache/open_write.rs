@@ -102,10 +102,10 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
     /// Ends a write that has not changed the source.
     pub(super) fn cancel(&mut self) {
         self.is_open = false;
-        // Such a value may be from the transaction that was rolled back.
-        let filled =
-            self.keys.listed().filter(|&(hash, it)| self.shared.open_writes.was_filled(hash, it));
-        filled.for_each(|(hash, _)| self.shared.store.remove(hash));
+        // Such a load may have read the transaction that was rolled back, and may still be running.
+        let loaded =
+            self.keys.listed().filter(|&(hash, it)| self.shared.open_writes.was_loaded(hash, it));
+        loaded.for_each(|(hash, _)| self.shared.store.remove(hash));
     }
 
     /// Publishes the change, which must already have been applied locally. `push` is the record

@@ -183,13 +183,17 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
 /// those invalidations. If the peer leaves earlier, it invalidates the key a last time and logs a
 /// warning.
 ///
+/// A peer tracks about 12,000 such keys per namespace in 4 MiB, or fewer with full keys or reasons.
+/// Beyond that it logs a warning, and invalidates that whole namespace within 46 seconds instead.
+///
 /// # Loads during a write
 ///
 /// A load on the write's own connection can read a row that is then rolled back. While the write is
 /// open, a load of its key is therefore neither cached nor shared if it runs in the tokio task that
 /// began the write, or on its thread outside of a task. The same applies to the key's first load in
 /// any task. Other loads work as usual, and `cancel` removes their value, so a transaction that
-/// reads through the cache should stay in the task that began its write.
+/// reads through the cache should stay in the task that began its write. A hit still returns the
+/// old value.
 #[must_use = "dropping a write invalidates its key; call `insert` or `cancel`"]
 pub struct Write<V: Clone + Send + Sync + 'static>(OpenWrite<V, OneKey>);
 

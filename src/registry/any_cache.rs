@@ -34,7 +34,7 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
     fn repeats(&self) -> Option<&Repeats>;
     /// Returns the writes in flight.
     fn open_writes(&self) -> &OpenWrites;
-    /// See `Store::freeze`. Only the event loop may call this.
+    /// See `Store::freeze`. Only [`together`] may call this.
     fn freeze(&self) -> Frozen<'_>;
     /// Applies and counts key invalidations from another peer.
     fn receive(&self, hashes: &[u64], removal: KeyRemoval);
@@ -143,7 +143,8 @@ impl dyn AnyCache {
 }
 
 /// Runs `invalidate` so that no load carries an old value from one of the `caches` into an entry
-/// that it has already invalidated. Only the event loop may call this.
+/// that it has already invalidated. Only the event loop may call this, or in a standalone mesh the
+/// thread that applies the repeats.
 pub(super) fn together<'a>(
     caches: impl Iterator<Item = &'a dyn AnyCache>,
     invalidate: impl FnOnce(),

@@ -115,10 +115,10 @@ impl OpenWrites {
         self.mark(hash, FILLED, is_own)
     }
 
-    /// Returns `true` if a value that was loaded during this write may have been cached.
-    pub(crate) fn was_filled(&self, hash: KeyHash, Listed(step): Listed) -> bool {
+    /// Returns `true` if a load of the key has begun or ended during this write.
+    pub(crate) fn was_loaded(&self, hash: KeyHash, Listed(step): Listed) -> bool {
         let cell = self.cells.get().filter(|_| step < PROBES_MAX).map(|it| cell(it, hash, step));
-        cell.is_some_and(|it| it.state.load(Relaxed) & FILLED != 0)
+        cell.is_some_and(|it| it.state.load(Relaxed) & (LOADED | FILLED) != 0)
     }
 
     /// Sets `flag` for the open writes of a key. Returns `true` if `test` holds for the previous

@@ -171,3 +171,13 @@ async fn open_write_costs_other_requests_one_load() {
     write.cancel();
     assert_eq!(users.get("ann"), None, "the transaction may have loaded it in another task");
 }
+
+#[tokio::test]
+async fn uncommitted_value_is_not_stored_after_its_write_was_cancelled() {
+    let users = Mesh::standalone("shop").start().await.unwrap().cache::<u8>("users").unwrap();
+    let (write, cache) = (users.begin_write("ann").await.unwrap(), users.clone());
+    let loads = tokio::spawn(async move { [cache.reserve("ann"), cache.reserve("ann")] });
+    let loads = loads.await.unwrap();
+    write.cancel();
+    assert_eq!(loads.map(|it| it.fill(UNCOMMITTED)), [false; 2]);
+}

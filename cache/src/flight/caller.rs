@@ -103,7 +103,7 @@ where
         if let Some(other) = Observer::find(cache, hash, key, |error| error == TypeId::of::<O>())
             && !cache.flights().is_loading::<E>(cache.store(), hash, key)
         {
-            let limit = self.timeout.unwrap_or_else(|| self.patience());
+            let limit = self.timeout.unwrap_or_else(|| self.hedge_after());
             let (mut wait, mut ended) = (Some(other.time_left(limit)), pin!(other.ended()));
             while let Some(mut timer) = wait.map(|wait| self.timer(wait)) {
                 let has_ended = poll_fn(|task| match ended.as_mut().poll(task) {
@@ -320,7 +320,7 @@ where
             elder = terms.elder.as_ref().and_then(|(elder, _)| elder.upgrade());
             drop(table);
         } else {
-            let mut terms = Terms::new(timeout.unwrap_or_else(|| self.patience()));
+            let mut terms = Terms::new(timeout.unwrap_or_else(|| self.hedge_after()));
             terms.is_private = cache.is_private(hash);
             (terms.is_borrowed, terms.abandoned) = (borrows, abandoned);
             let hedged = current.filter(|_| is_overdue && timeout.is_none());
@@ -329,7 +329,7 @@ where
             let entered = Lead::enter(cache, table, (hash, key), terms);
             (lead, share) = (Some(entered.0), entered.1);
         }
-        if share.start.id.is_hedge() || timeout.is_none() && overdue_after > self.patience() {
+        if share.start.id.is_hedge() || timeout.is_none() && overdue_after > self.hedge_after() {
             cache.report(Stall::Overdue);
         }
         // The waiters of a load whose hedge was postponed join it again.
@@ -342,9 +342,9 @@ where
     /// Makes an overdue load joinable for a little longer, unless it may be hedged.
     fn postpone_hedge(&self, flight: &mut Flight<V>) -> bool {
         let (start, now) = (flight.load.start, self.cache.store().uptime());
-        let (age, patience) = (now.saturating_sub(start.at), self.patience());
-        flight.terms.overdue_after = if age < patience {
-            patience
+        let (age, hedge_after) = (now.saturating_sub(start.at), self.hedge_after());
+        flight.terms.overdue_after = if age < hedge_after {
+            hedge_after
         } else if let Err(wait) = self.cache.flights().hedging.admit(start, now)
             && !C::lacks(HedgeLimit::Budget)
         {
@@ -356,9 +356,9 @@ where
         true
     }
 
-    fn patience(&self) -> Duration {
+    fn hedge_after(&self) -> Duration {
         let hedging = &self.cache.flights().hedging;
-        if C::lacks(HedgeLimit::Patience) { HEDGE_AFTER } else { hedging.patience() }
+        if C::lacks(HedgeLimit::SlowLoads) { HEDGE_AFTER } else { hedging.hedge_after() }
     }
 
     fn cached(&self) -> Option<V> {

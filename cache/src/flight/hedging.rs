@@ -47,7 +47,7 @@ pub(super) fn pause(hedges: u32) -> Duration {
 
 impl Hedging {
     /// Returns the age up to which a load may be merely slow.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn hedge_after(&self) -> Duration {
         HEDGE_AFTER.max(2 * Duration::from_millis(self.slowest.load(Relaxed)))
     }
 

@@ -105,7 +105,7 @@ pub enum Stall {
 #[non_exhaustive]
 pub enum HedgeLimit {
     /// Loads that are as slow as earlier ones are not hedged.
-    Patience,
+    SlowLoads,
     /// A cache hedges one load at a time.
     Budget,
 }

@@ -155,8 +155,8 @@ pub(super) struct Shard<V> {
     weight: u64,
     /// Whether another entry of average weight would exceed the store's weight limit.
     is_overweight: bool,
-    /// `None` until the store first comes close to its weight limit.
-    shared: Option<Shared>,
+    /// `None` until the store first comes close to its weight limit. Boxed, as few stores do.
+    shared: Option<Box<Shared>>,
     pub(super) deadlines: Deadlines,
 }
 
