@@ -1,13 +1,13 @@
 //! The entries of one cache: lookups, fills and invalidations.
 
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyTuple};
+use pyo3::types::{PyBool, PyDict, PyTuple};
 use weft::invalidation::AckError;
 use weft::{CacheBuilder, EntryOptions, Invalidate, Mesh};
 
@@ -20,8 +20,19 @@ use crate::raw::{StaticRef, callback, without_signals};
 /// The owner of values that belong to no decorated function. As a reader, it accepts any value.
 const ANY_OWNER: u64 = 0;
 
-/// The number of [`Writer`]s. The GIL orders its accesses.
+// A value keeps its kind in the top bits of its owner, so that entries do not grow.
+/// The value is not independent of transactions. See `weft_mesh/_reads.py`.
+const DEPENDENT: u64 = 1 << 63;
+/// Only the value's exact owner may read it.
+const SCOPED: u64 = 1 << 62;
+/// The object is a function that returns a copy of the result.
+const COPIES: u64 = 1 << 61;
+const KIND: u64 = DEPENDENT | SCOPED | COPIES;
+
+/// The number of [`Writer`]s. The GIL orders its accesses, and those of all [`Hits`].
 static WRITERS: AtomicUsize = AtomicUsize::new(0);
+/// The hits on [`DEPENDENT`] values.
+static DEPENDENT_HITS: Hits = Hits(AtomicU64::new(0));
 
 #[derive(Clone)]
 struct Value {
@@ -51,8 +62,8 @@ pub(crate) struct Store {
     options: Options,
     /// Returns whether the caller, or one of its arguments, is in a transaction that has written.
     has_written: Py<PyAny>,
-    /// Turns a stored value into a copy of the original.
-    decode: Option<Py<PyAny>>,
+    /// Counts the lookups that belong to no function.
+    hits: Py<Hits>,
     table: StaticRef<weft::Cache<Value>>,
 }
 
@@ -66,27 +77,33 @@ pub(crate) struct Reservation {
 #[pyclass(frozen, module = "weft_mesh._native")]
 pub(crate) struct Reservations(weft::cache::Reservations<Value>);
 
-/// Stands for a transaction that has written. While none exists, hits run no Python code.
+/// A counter that the hit path increments.
+#[pyclass(frozen, subclass, module = "weft_mesh._native")]
+pub(crate) struct Hits(AtomicU64);
+
+/// An object from the cache, and the bits of its kind.
+type Found<'py> = (Bound<'py, PyAny>, u64);
+
+/// Stands for a transaction that may have written. While none exists, hits run no Python code.
 #[pyclass(frozen, module = "weft_mesh._native")]
 pub(crate) struct Writer;
 
 impl Value {
     #[inline(always)]
-    fn read<'py>(&self, py: Python<'py>, owner: u64) -> Option<Bound<'py, PyAny>> {
-        (self.owner == owner || owner == ANY_OWNER).then(|| self.object.get(py)).flatten()
+    fn read<'py>(&self, py: Python<'py>, owner: u64) -> Option<Found<'py>> {
+        let is_owner = (self.owner ^ owner) & !KIND == 0;
+        if !is_owner && (owner != ANY_OWNER || self.owner & SCOPED != 0) {
+            return None;
+        }
+        Some((self.object.get(py)?, self.owner))
     }
 }
 
 #[pymethods]
 impl Store {
     #[new]
-    fn new(
-        name: String,
-        options: Options,
-        has_written: Py<PyAny>,
-        decode: Option<Py<PyAny>>,
-    ) -> Self {
-        Self { name, options, has_written, decode, table: StaticRef::new() }
+    fn new(name: String, options: Options, has_written: Py<PyAny>, hits: Py<Hits>) -> Self {
+        Self { name, options, has_written, hits, table: StaticRef::new() }
     }
 
     /// Switches to the table in `peer`. Each previous one is empty, and its shell is leaked.
@@ -102,8 +119,8 @@ impl Store {
         Ok(())
     }
 
-    /// Looks a key up. `args` and `kwargs` are those of the cached function, if there is one.
-    #[pyo3(signature = (key, owner, default, args = None, kwargs = None))]
+    /// Looks a key up. `args`, `kwargs` and `hits` are those of the cached function, if there is one.
+    #[pyo3(signature = (key, owner, default, args = None, kwargs = None, hits = None))]
     fn get<'py>(
         &self,
         key: &str,
@@ -111,9 +128,12 @@ impl Store {
         default: Bound<'py, PyAny>,
         args: Option<&Bound<'py, PyTuple>>,
         kwargs: Option<&Bound<'py, PyDict>>,
+        hits: Option<&Bound<'py, Hits>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let call = args.map(|args| Call { receiver: None, args, kwargs });
-        Ok(self.lookup(default.py(), key.as_bytes(), owner, call.as_ref())?.unwrap_or(default))
+        let hits = hits.map_or_else(|| self.hits.get(), Bound::get);
+        let found = self.lookup(default.py(), key.as_bytes(), owner, call.as_ref(), hits)?;
+        Ok(found.unwrap_or(default))
     }
 
     /// Like `get`, but also in a transaction that has written.
@@ -123,18 +143,25 @@ impl Store {
         owner: u64,
         default: Bound<'py, PyAny>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        Ok(self.read(default.py(), key.as_bytes(), owner)?.unwrap_or(default))
+        let found = self.find(default.py(), key.as_bytes(), owner)?;
+        found.map_or(Ok(default), |found| {
+            self.hits.get().add(1);
+            result_of(found, None)
+        })
     }
 
-    /// Like `get_committed`, but also returns an expired value during its grace period.
+    /// Like `get_committed`, but counts no hit, and accepts an expired value in its grace period.
     fn get_fallback<'py>(
         &self,
         key: &str,
         owner: u64,
         default: Bound<'py, PyAny>,
+        args: Option<&Bound<'py, PyTuple>>,
+        kwargs: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let found = self.table()?.with_fallback(key.as_bytes(), |it| it.read(default.py(), owner));
-        Ok(self.decoded(found)?.unwrap_or(default))
+        let call = args.map(|args| Call { receiver: None, args, kwargs });
+        found.map_or(Ok(default), |found| result_of(found, call.as_ref()))
     }
 
     /// Returns whether a value is stored, without counting a hit or a miss.
@@ -167,9 +194,6 @@ impl Store {
         let (stats, fields) = (self.table()?.stats(), PyDict::new(py));
         for (name, value) in [
             ("entries", stats.entries),
-            ("hits", stats.hits),
-            ("misses", stats.misses),
-            ("fills", stats.fills),
             ("fills_refused", stats.fills_refused),
             ("invalidated", stats.invalidated),
             ("evictions", stats.evictions),
@@ -189,44 +213,36 @@ impl Store {
         key: &[u8],
         owner: u64,
         call: Option<&Call<'_, 'py>>,
+        hits: &Hits,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
-        if WRITERS.load(Relaxed) > 0 && self.is_bypassed(py, call)? {
+        let Some((object, kind)) = self.find(py, key, owner)? else { return Ok(None) };
+        if has_writers() && self.is_bypassed(py, kind, call)? {
+            callback::release(object);
             return Ok(None);
         }
-        self.read(py, key, owner)
+        hits.add(1);
+        DEPENDENT_HITS.add(kind / DEPENDENT);
+        result_of((object, kind), call).map(Some)
     }
 
     #[cold]
-    fn is_bypassed<'py>(&self, py: Python<'py>, call: Option<&Call<'_, 'py>>) -> PyResult<bool> {
-        let receiver = call.and_then(|it| it.receiver).into_pyobject(py)?;
-        let args = call.map(|it| it.args).into_pyobject(py)?;
-        let kwargs = call.and_then(|it| it.kwargs).into_pyobject(py)?;
-        callback::call(self.has_written.bind(py), [&receiver, &args, &kwargs])?.is_truthy()
-    }
-
-    #[inline(always)]
-    fn read<'py>(
+    fn is_bypassed<'py>(
         &self,
         py: Python<'py>,
-        key: &[u8],
-        owner: u64,
-    ) -> PyResult<Option<Bound<'py, PyAny>>> {
-        process::catch_up(py)?;
-        let Some(table) = self.table.get() else { return Ok(None) };
-        self.decoded(table.with(key, |entry| entry.value().read(py, owner)).flatten())
+        kind: u64,
+        call: Option<&Call<'_, 'py>>,
+    ) -> PyResult<bool> {
+        let [receiver, args, kwargs] = arguments(py, call)?;
+        let is_independent = PyBool::new(py, kind & DEPENDENT == 0);
+        let has_written = self.has_written.bind(py);
+        callback::call(has_written, [&is_independent, &receiver, &args, &kwargs])?.is_truthy()
     }
 
     #[inline(always)]
-    fn decoded<'py>(
-        &self,
-        found: Option<Bound<'py, PyAny>>,
-    ) -> PyResult<Option<Bound<'py, PyAny>>> {
-        match (found, &self.decode) {
-            (Some(stored), Some(decode)) => {
-                callback::call(decode.bind(stored.py()), [&stored]).map(Some)
-            }
-            (found, _) => Ok(found),
-        }
+    fn find<'py>(&self, py: Python<'py>, key: &[u8], owner: u64) -> PyResult<Option<Found<'py>>> {
+        process::catch_up(py)?;
+        let Some(table) = self.table.get() else { return Ok(None) };
+        Ok(table.with(key, |entry| entry.value().read(py, owner)).flatten())
     }
 
     fn build(&self, mesh: &Mesh) -> Result<weft::Cache<Value>, weft::CacheError> {
@@ -253,7 +269,17 @@ impl Reservation {
     }
 
     /// Stores the value, and returns whether it was accepted. `ttl` replaces the cache's.
-    fn fill(&mut self, value: Py<PyAny>, owner: u64, tags: Vec<String>, ttl: Option<f64>) -> bool {
+    fn fill(
+        &mut self,
+        value: Py<PyAny>,
+        owner: u64,
+        tags: Vec<String>,
+        ttl: Option<f64>,
+        kind: (bool, bool, bool),
+    ) -> bool {
+        let (is_copied, is_independent, is_scoped) = kind;
+        let bits = [(is_copied, COPIES), (!is_independent, DEPENDENT), (is_scoped, SCOPED)];
+        let owner = bits.iter().filter(|it| it.0).fold(owner & !KIND, |owner, it| owner | it.1);
         let options = tags.iter().fold(EntryOptions::new(), EntryOptions::tag);
         let options = ttl.into_iter().map(seconds).fold(options, EntryOptions::ttl);
         let value = Value { object: Object::new(value), owner };
@@ -283,6 +309,67 @@ impl Drop for Writer {
     fn drop(&mut self) {
         WRITERS.fetch_sub(1, Relaxed);
     }
+}
+
+#[pymethods]
+impl Hits {
+    #[new]
+    const fn new() -> Self {
+        Self(AtomicU64::new(0))
+    }
+
+    fn count(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    fn reset(&self) {
+        self.0.store(0, Relaxed);
+    }
+}
+
+impl Hits {
+    #[inline(always)]
+    fn add(&self, count: u64) {
+        self.0.store(self.count().wrapping_add(count), Relaxed);
+    }
+}
+
+#[pyfunction]
+pub(crate) fn has_writers() -> bool {
+    WRITERS.load(Relaxed) > 0
+}
+
+#[pyfunction]
+pub(crate) fn dependent_hits() -> u64 {
+    DEPENDENT_HITS.count()
+}
+
+#[inline(always)]
+fn result_of<'py>(
+    (object, kind): Found<'py>,
+    call: Option<&Call<'_, 'py>>,
+) -> PyResult<Bound<'py, PyAny>> {
+    if kind & COPIES == 0 { Ok(object) } else { copy(object, call) }
+}
+
+#[cold]
+fn copy<'py>(
+    copies: Bound<'py, PyAny>,
+    call: Option<&Call<'_, 'py>>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let [receiver, args, kwargs] = arguments(copies.py(), call)?;
+    let result = callback::call(&copies, [&receiver, &args, &kwargs]);
+    callback::release(copies);
+    result
+}
+
+fn arguments<'py>(
+    py: Python<'py>,
+    call: Option<&Call<'_, 'py>>,
+) -> PyResult<[Bound<'py, PyAny>; 3]> {
+    let receiver = call.and_then(|it| it.receiver).into_pyobject(py)?;
+    let args = call.map(|it| it.args).into_pyobject(py)?;
+    Ok([receiver, args, call.and_then(|it| it.kwargs).into_pyobject(py)?])
 }
 
 /// Converts a duration that the Python code has validated.

@@ -5,13 +5,14 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyInt, PyString, PyTuple};
 
-use crate::cache::Store;
+use crate::cache::{Hits, Store};
 use crate::key::{Call, Template};
 use crate::raw::callback;
 
 #[pyclass(frozen, subclass, module = "weft_mesh._native")]
 pub(crate) struct Function {
     store: Py<Store>,
+    hits: Py<Hits>,
     /// `None` if Python code must derive the key of every call.
     key: Option<Py<Template>>,
     signature: Signature,
@@ -44,12 +45,13 @@ impl Function {
     #[new]
     const fn new(
         store: Py<Store>,
+        hits: Py<Hits>,
         key: Option<Py<Template>>,
         signature: Signature,
         owner: u64,
         is_async: bool,
     ) -> Self {
-        Self { store, key, signature, owner, is_async }
+        Self { store, hits, key, signature, owner, is_async }
     }
 
     #[pyo3(signature = (*args, **kwargs))]
@@ -135,7 +137,7 @@ impl Drop for Method {
 
 #[inline(always)]
 fn call<'py>(function: &Bound<'py, Function>, call: Call<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
-    let Function { store, key, signature, owner, is_async } = function.get();
+    let Function { store, hits, key, signature, owner, is_async } = function.get();
     let template = match key {
         Some(template) if signature.accepts(call) => template,
         _ => return load(function, call, None, *owner),
@@ -146,7 +148,8 @@ fn call<'py>(function: &Bound<'py, Function>, call: Call<'_, 'py>) -> PyResult<B
         |key, variant| {
             let owner = owner ^ variant;
             if !is_async
-                && let Some(value) = store.get().lookup(function.py(), key, owner, Some(&call))?
+                && let Some(value) =
+                    store.get().lookup(function.py(), key, owner, Some(&call), hits.get())?
             {
                 return Ok(value);
             }

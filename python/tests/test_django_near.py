@@ -156,7 +156,7 @@ def test_contract_matches_the_bare_store(near, is_async):
         function = async_to_sync(getattr(near, f"a{method}")) if is_async else getattr(near, method)
         expected = outcome(getattr(bare, method), args, kwargs)
         assert outcome(function, args, kwargs) == expected, (step, method, args, kwargs)
-    assert near._table.store.stats()["hits"] > 20
+    assert near._table.stats().hits > 20
 
 
 @pytest.mark.parametrize("timeout", [0, -1])
@@ -489,7 +489,7 @@ def test_processes_read_nothing_stale_after_a_flush(start_worker):
         writer("weft.flush()")
         for reader in workers:
             assert reader(f"cache.{read} == cache._store.{read}")
-    assert all(it("cache._table.store.stats()['hits']") > 10 for it in workers)
+    assert all(it("cache._table.stats().hits") > 10 for it in workers)
 
 
 @only("redis")
@@ -554,7 +554,7 @@ def test_write_invalidates_the_copies_of_another_alias_of_the_store(near):
         for value in range(3):
             caches["default"].set("k", value, version=2)
             assert caches["second"].get("k") == caches["second"].get("k") == value
-        assert caches["second"]._table.store.stats()["hits"] == 3
+        assert caches["second"]._table.stats().hits == 3
 
 
 @only("redis")

@@ -1,4 +1,4 @@
-"""A driver's transaction without a block is reported, however the loader reaches it."""
+"""A loader that reaches a driver's connection, by any route, depends on its transaction."""
 
 import asyncio
 import contextlib
@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import aiosqlite
 import pytest
 from django.utils.functional import SimpleLazyObject
+from sqlalchemy import create_engine, text
 
 import weft_mesh as weft
 from weft_mesh import _references
@@ -77,6 +78,16 @@ def db(monkeypatch):
 
 
 @pytest.mark.parametrize("route", list(loaders(SimpleNamespace(cursor=object))))
+def test_function_that_reaches_a_connection_is_not_independent(cache, db, route):
+    loader = loaders(db)[route]
+    read = cache.cached(key="{number}")(lambda number: loader())
+    with create_engine("sqlite://").connect() as writer:
+        writer.execute(text("CREATE TABLE t (a)"))
+        assert [read(1), read(1)] == [(1,), (1,)]
+    assert read.stats().not_stored == {"transaction": 2}
+
+
+@pytest.mark.parametrize("route", ["closure", "cursor", "default", "partial"])
 def test_first_load_in_a_transaction_is_reported(cache, db, route, caplog):
     loader = loaders(db)[route]
     for key in range(50):
@@ -90,12 +101,11 @@ def test_first_load_in_a_transaction_is_reported(cache, db, route, caplog):
 
 
 def test_thread_outside_the_block_is_reported(cache, db, caplog):
-    read = cache.cached(key="1")(lambda repository: repository.read())
+    read = cache.cached(key="1")(query)
     with ThreadPoolExecutor(1) as pool, weft.snapshot():
         db.execute("BEGIN")
-        pool.submit(read, Repository(db)).result()
-    assert read.__qualname__ in caplog.text
-    assert WARNING in caplog.text
+        pool.submit(read, db).result()
+    assert f"query uses a sqlite3 {WARNING}" in caplog.text
 
 
 def test_asynchronous_connection_is_reported(cache, caplog):
@@ -114,6 +124,7 @@ def test_search_ignores_unused_connections_and_runs_no_code(cache, db, caplog):
     request.parent = request
     db.execute("BEGIN")
     assert cache.get_or_load(1, lambda: request.parent.path or request.user.DB) == "/"
+    assert db not in _references.reachable(lambda: request.parent.path or request.user.DB)
     assert (caplog.text, evaluated) == ("", [])
 
 

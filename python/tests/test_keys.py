@@ -175,19 +175,3 @@ def test_tag_matches_an_f_string_and_its_escaped_text(cache, value):
         assert function(value) is first
         cache.invalidate_tag(tag)
         assert function(value) is not first
-
-
-@pytest.mark.parametrize("value", [uuid.UUID(int=1), True, 1.5])
-def test_key_that_an_f_string_spells_differently_is_reported(cache, caplog, value):
-    function = cache.cached(key="org-{a}-user-{b}")(lambda a, b=7: [])
-    function(value)
-    cache.invalidate(function.key(value), "unrelated")
-    assert not caplog.text
-    cache.invalidate(f"org-{value}-user-7")
-    assert "spelled or escaped differently" in caplog.text
-
-
-def test_tuple_that_is_meant_as_the_arguments_is_reported(cache, caplog):
-    cache.cached(lambda a, b: [])
-    cache.invalidate((1, 2))
-    assert "spelled or escaped differently" in caplog.text

@@ -270,14 +270,10 @@ def test_commit_that_fails_covers_a_late_effect(cache, engine, name, other):
     eventually(lambda: cache.get(1), None)
 
 
-def test_cursor_of_the_driver_is_reported(cache, engine, name, caplog):
-    with engine.connect() as connection:
-        with cache.changing(1):
-            connection.connection.cursor()
-        name(connection, 1)
-        assert not caplog.text
-        connection.connection.cursor()
-    assert "hidden from SQLAlchemy" in caplog.text
+def test_cursor_of_the_driver_is_not_reported(engine, caplog):
+    with contextlib.closing(engine.raw_connection()) as connection:
+        connection.cursor()
+    assert not caplog.text
 
 
 @pytest.mark.parametrize("function", ["hex", "quote", "typeof"])
@@ -303,10 +299,12 @@ def test_stored_function_counts_as_a_write_by_its_declaration(
     assert (cache.get(1) is None) == ("READS SQL DATA" in caplog.text) == (function == "hex")
 
 
-def test_failure_of_a_check_is_an_error_of_sqlalchemy(engine):
+def test_failure_of_a_check_is_an_error_of_sqlalchemy_in_a_load_only(engine, name):
     engine.dialect.name = "mysql"
-    with engine.connect() as connection, pytest.raises(OperationalError, match="routines"):
-        connection.scalar(select(User.id))
+    with engine.connect() as connection:
+        assert connection.scalar(select(User.id)) == 1
+        with pytest.raises(OperationalError, match="routines"):
+            name(connection, 1)
 
 
 def test_dropped_session_stops_bypassing(cache, engine):

@@ -120,15 +120,23 @@ def test_snapshot_stores_only_what_has_not_changed_since(cache, read, method, ar
     assert read(1, "new") == cache.get(1) == "new"
 
 
-def test_snapshot_stores_nothing_in_a_later_cache_or_peer(cache, new_cache, caplog):
+def test_snapshot_keeps_results_in_a_later_cache_or_peer_to_itself(cache, new_cache):
     async def main():
         async with weft.snapshot():
             later = new_cache()
             assert (later.get_or_load(1, int), later.get(1)) == (0, None)
             weft.close()
-            assert [cache.get_or_load(1, lambda n=n: n) for n in range(100)] == list(range(100))
+            assert [cache.get_or_load(1, lambda n=n: n) for n in range(3)] == [0, 0, 0]
+            assert elsewhere(cache.get, 1) is None
+        assert cache.get_or_load(1, lambda: "new") == "new"
 
     asyncio.run(main())
+
+
+def test_snapshot_that_keeps_many_results_from_being_stored_is_reported(cache, caplog):
+    with weft.snapshot():
+        cache.clear()
+        assert [cache.get_or_load(1, lambda n=n: n) for n in range(100)] == list(range(100))
     assert "refused 100 results" in caplog.text
 
 

@@ -14,14 +14,16 @@ need `WEFT_SEED` and `WEFT_KEY_FILE`. Values never leave their process.
 """
 
 from ._blocks import snapshot
-from ._cache import Cache, Stats
+from ._cache import Cache
 from ._cached import Cached
+from ._counts import FunctionStats, Stats
 from ._native import MeshError, __version__
 from ._peer import Status, close, configure, flush, flush_async, ready, ready_async, status
 
 __all__ = [
     "Cache",
     "Cached",
+    "FunctionStats",
     "MeshError",
     "Stats",
     "Status",

@@ -1,17 +1,17 @@
 """The public `Cache` class, which validates its arguments and delegates to a table."""
 
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar, overload
 
 from . import _orm, _peer, _project, _settings, _transactions
 from ._blocks import Block
 from ._cached import Cached, KeyFunction
+from ._counts import Stats
 from ._keys import TAGS_MAX, Key, check_key, describe, key_text, tag_text
-from ._loads import Miss
+from ._loads import Miss, Producer
 from ._settings import Duration
-from ._table import ANY_OWNER, Change, Options, Table, tables, warn_once
+from ._table import ANY_OWNER, Change, Options, Table, tables
 from ._values import MISSING
 
 P = ParamSpec("P")
@@ -21,24 +21,6 @@ _CAPACITY_MAX = 2**31
 # The library's range.
 _REPEAT_AFTER_MIN_S = 0.1
 _REPEAT_AFTER_MAX_S = 60
-
-
-@dataclass(frozen=True)
-class Stats:
-    """The size and activity of a cache in this process, since it joined the mesh."""
-
-    entries: int = 0
-    hits: int = 0
-    misses: int = 0
-    #: Results of loads that were stored.
-    fills: int = 0
-    #: Results that were not, because an invalidation overtook their load.
-    fills_refused: int = 0
-    #: Entries that were removed by key.
-    invalidated: int = 0
-    evictions: int = 0
-    #: Entries that expired, or were removed by tag or by `clear`.
-    expired: int = 0
 
 
 class Cache:
@@ -54,8 +36,9 @@ class Cache:
             a process that is killed between a write and its invalidation.
         max_staleness: Makes reads miss, unless the value is younger than this many seconds or the
             process has provably applied all older invalidations.
-        copy: Whether each hit returns its own copy, through a pickle that stays in this process. By
-            default, callers share one object and must not change it.
+        copy: Whether each hit returns its own copy. By default, only HTTP responses and the objects
+            of Django and SQLAlchemy are copied. Callers share other values, and must not change
+            them.
         repeat_after: The seconds, from 0.1 to 60, after which this process applies each
             invalidation again. That removes old values from a lagging replica, and those that a
             writer leaves if it is killed inside `changing` or after `invalidate_on_commit`.
@@ -70,13 +53,13 @@ class Cache:
         capacity: int = 10_000,
         ttl: Duration | None = 300,
         max_staleness: Duration | None = None,
-        copy: bool = False,
+        copy: bool | None = None,
         repeat_after: Duration | None = None,
         grace: Duration | None = None,
     ) -> None:
         options = options_of(capacity, ttl, max_staleness, copy, repeat_after, grace)
         self._table = table_of(name, options, _project.of_caller(), _project.caller_module())
-        self.name = name
+        self._producer, self.name = Producer(self._table, self._table.counts, copy), name
 
     @overload
     def cached(self, function: Callable[P, R], /) -> Cached[P, R]: ...
@@ -111,7 +94,7 @@ class Cache:
         templates, lifetime = _listed(tags), _optional_duration("ttl", ttl)
 
         def decorate(function: Callable[P, R]) -> Cached[P, R]:
-            return Cached(self._table, function, key, templates, lifetime)
+            return Cached(self._producer._replace(ttl=lifetime), function, key, templates)
 
         return decorate if function is None else decorate(function)
 
@@ -119,7 +102,9 @@ class Cache:
         """Returns the cached value, or `default`."""
         value = self._table.store.get(text := describe("key", key)[0], ANY_OWNER, MISSING)
         if value is MISSING:
-            self._table.open(check_key(text))
+            check_key(text)
+            is_bypassed = self._table.open() is None or _transactions.has_written()
+            self._table.counts.add("bypasses" if is_bypassed else "misses")
             return default
         return value
 
@@ -132,7 +117,7 @@ class Cache:
         text, variant = describe("key", key)
         value: R = self._table.store.get(text, variant, MISSING)
         if value is MISSING:
-            value = Miss(self._table, text, variant, _tag_texts(tags)).load(loader)
+            value = Miss(self._producer, text, variant, _tag_texts(tags)).load(loader)
         return value
 
     async def get_or_load_async(
@@ -142,7 +127,7 @@ class Cache:
         text, variant = describe("key", key)
         value: R = self._table.store.get(text, variant, MISSING)
         if value is MISSING:
-            value = await Miss(self._table, text, variant, _tag_texts(tags)).load_async(loader)
+            value = await Miss(self._producer, text, variant, _tag_texts(tags)).load_async(loader)
         return value
 
     def invalidate(self, key: Key, /, *more: Key) -> None:
@@ -190,26 +175,14 @@ class Cache:
         return Block(change_of(self, keys, {} if tag is MISSING else {"tag": tag}))
 
     def stats(self) -> Stats:
-        """Returns this process's statistics."""
-        return Stats(**self._table.stats())
+        """Returns this process's statistics, which include the calls of the cache's functions."""
+        return self._table.stats()
 
     def __repr__(self) -> str:
         return f"<weft_mesh.Cache {self.name!r}>"
 
     def _of_keys(self, keys: tuple[Key, ...]) -> Change:
-        """Warns of a key that seems meant for a function, but that none of them can have."""
-        texts, functions = [key_text(key) for key in keys], list(self._table.functions.values())
-        for key, text in zip(keys, texts, strict=True):
-            # A tuple is one value, but could be meant as the arguments.
-            plain = ":".join(map(str, key)) if isinstance(key, tuple) else text
-            similar = [(it, name) for it, name, _ in functions if it.resembles(plain)]
-            if similar and not any(template.can_produce(text) for template, _ in similar):
-                name = similar[0][1]
-                warn_once(
-                    f"a key that was invalidated in {self!r} resembles those of {name}, but its "
-                    f"values are spelled or escaped differently; use `{name}.invalidate(...)`"
-                )
-        return Change(self._table, texts)
+        return Change(self._table, [key_text(key) for key in keys])
 
 
 def change_of(
@@ -231,7 +204,7 @@ def options_of(
     capacity: int,
     ttl: Duration | None,
     max_staleness: Duration | None,
-    copy: bool,
+    copy: bool | None,
     repeat_after: Duration | None,
     grace: Duration | None,
 ) -> Options:
@@ -240,7 +213,7 @@ def options_of(
         raise TypeError(f"capacity must be an int, not {capacity!r}")
     if not 1 <= capacity <= _CAPACITY_MAX:
         raise ValueError(f"capacity must be from 1 to {_CAPACITY_MAX}, not {capacity}")
-    if not isinstance(copy, bool):
+    if not isinstance(copy, bool | None):
         raise TypeError(f"copy must be True or False, not {copy!r}")
     delay = _optional_duration("repeat_after", repeat_after)
     if delay is not None and not _REPEAT_AFTER_MIN_S <= delay <= _REPEAT_AFTER_MAX_S:
@@ -251,7 +224,7 @@ def options_of(
         capacity,
         _optional_duration("ttl", ttl),
         _optional_duration("max_staleness", max_staleness),
-        copy,
+        bool(copy),
         delay,
         _optional_duration("grace", grace),
     )
@@ -264,7 +237,9 @@ def table_of(name: str, options: Options, project: Path, module: str) -> Table:
     except (TypeError, ValueError) as error:
         raise type(error)(f"invalid cache name: {error}") from None
     _peer.add_project(project, f"{module} {name}")
-    table = tables.setdefault(name, Table(name, options, _transactions.has_written))
+    table = tables.get(name) or tables.setdefault(
+        name, Table(name, options, _transactions.has_written)
+    )
     _orm.install()
     for setting, value in options._asdict().items():
         if (current := getattr(table.options, setting)) != value:

@@ -8,12 +8,12 @@ import types
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
-from . import _moved_keys, _native, _orm, _signatures, _templates, _transactions
+from . import _counts, _moved_keys, _native, _orm, _signatures, _templates, _transactions
 from ._blocks import Block
-from ._keys import TAGS_MAX, Key, check_key
-from ._loads import Miss
+from ._counts import Counts, FunctionStats
+from ._keys import TAGS_MAX, Key, check_key, has_key_type
+from ._loads import Call, Miss, Producer
 from ._moved_keys import MovedKeys, OwnArguments
-from ._nesting import Producer
 from ._table import Change, Table, sequence, warn_once
 from ._templates import Template
 from ._values import MISSING
@@ -43,7 +43,6 @@ class Cached(_native.Function, Generic[P, R]):
     __wrapped__: Callable[P, R]
     _table: Table
     _producer: Producer
-    _ttl: float | None
     _is_async: bool
     _signature: _signatures.Signature
     _key: Template
@@ -65,13 +64,12 @@ class Cached(_native.Function, Generic[P, R]):
 
     def __new__(
         cls,
-        table: Table,
+        producer: Producer,
         function: Callable[P, R],
         key: str | KeyFunction | None,
         tags: Sequence[str],
-        ttl: float | None,
     ) -> "Cached[P, R]":
-        name = getattr(function, "__qualname__", repr(function))
+        table, name = producer.table, getattr(function, "__qualname__", repr(function))
         if isinstance(function, classmethod | staticmethod | property) or not callable(function):
             raise TypeError(f"cannot cache {function!r}; put `cached` directly above the `def`")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -108,11 +106,14 @@ class Cached(_native.Function, Generic[P, R]):
         is_indirect = callable(key) or moved or obstacle or supplied
         is_native = signature.knows_positions and knows_values and not is_indirect
         native, is_async = template.native if is_native else None, _signatures.is_async(function)
-        self = super().__new__(cls, table.store, native, signature, next(sequence), is_async)
+        counts = _counts_of(table, function, template)
+        self = super().__new__(
+            cls, table.store, counts, native, signature, next(sequence), is_async
+        )
         functools.update_wrapper(
             self, function, (*functools.WRAPPER_ASSIGNMENTS, *_FUNCTION_ATTRIBUTES)
         )
-        self._table, self._ttl, self._is_async, self._signature = table, ttl, is_async, signature
+        self._table, self._is_async, self._signature = table, is_async, signature
         self._key, self._tags = template, tag_templates
         self._written, self._supplied = written, supplied
         self._moved, self._obstacle = moved, obstacle
@@ -121,7 +122,7 @@ class Cached(_native.Function, Generic[P, R]):
         self._used = [it for it in signature.parameters if it in used]
         first = next(iter(signature.parameters), None)
         self._receiver = first if callable(key) or first in used else None
-        self._producer = table.producers.add(name, function, template, tag_templates)
+        self._producer = producer._replace(counts=counts)
         self._join_class(name)
         _orm.install()
         return self
@@ -161,8 +162,12 @@ class Cached(_native.Function, Generic[P, R]):
         """Invalidates the result for these arguments around a block. See `Cache.changing`."""
         return Block(self._change(*args, **kwargs))
 
-    def __set_name__(self, owner: type, _name: str) -> None:
-        self._awaits_class, self._producer.roots = False, (self.__wrapped__, owner)
+    def stats(self) -> FunctionStats:
+        """Returns the outcomes of this function's calls in this process."""
+        return FunctionStats(**_counts.total([self._producer.counts]))
+
+    def __set_name__(self, _owner: type, _name: str) -> None:
+        self._awaits_class = False
 
     def __repr__(self) -> str:
         return f"<cached {getattr(self, '__qualname__', self.__wrapped__)}>"
@@ -171,7 +176,7 @@ class Cached(_native.Function, Generic[P, R]):
         return self.__qualname__
 
     def _change(self, /, *args: object, **kwargs: object) -> Change:
-        return Change(self._table, self._keys(args, kwargs), producer=self._producer)
+        return Change(self._table, self._keys(args, kwargs))
 
     def _keys(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         """Returns the keys for the arguments of `invalidate`. Only moved arguments have several."""
@@ -224,7 +229,8 @@ class Cached(_native.Function, Generic[P, R]):
                 return self._call_uncached(args, kwargs, self._obstacle)
             key, owner = identity
             if not self._is_async:
-                value = self._table.store.get(key, owner, MISSING, args, kwargs)
+                counts = self._producer.counts
+                value = self._table.store.get(key, owner, MISSING, args, kwargs, counts)
                 if value is not MISSING:
                     return value
         if self._is_async:
@@ -235,7 +241,8 @@ class Cached(_native.Function, Generic[P, R]):
     async def _load_async(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str, owner: int
     ) -> Any:
-        if (value := self._table.store.get(key, owner, MISSING, args, kwargs)) is not MISSING:
+        value = self._table.store.get(key, owner, MISSING, args, kwargs, self._producer.counts)
+        if value is not MISSING:
             return value
         loader: Callable[[], Any] = functools.partial(self.__wrapped__, *args, **kwargs)
         return await self._miss(args, kwargs, key, owner).load_async(loader)
@@ -263,6 +270,8 @@ class Cached(_native.Function, Generic[P, R]):
         return key, owner ^ variant
 
     def _call_uncached(self, args: tuple[Any, ...], kwargs: dict[str, Any], why: str | None) -> Any:
+        self._producer.counts.add("bypasses", "arguments")
+        _transactions.note_dependence()
         # Unless a wrapper accepts the arguments, this raises the function's own TypeError.
         result = self.__wrapped__(*args, **kwargs)
         warn_once(
@@ -286,7 +295,6 @@ class Cached(_native.Function, Generic[P, R]):
         if any(template.relies_on_wrapper(args, kwargs) for template in self._written):
             self._warn_of_wrapper()
         named = (self._signature.bind(args, kwargs, self._used) if self._tags else None) or {}
-        self._key.has_marked_value = "\\" in key and ")" in key
         spellings = [template.tags(named) for template in self._tags]
         tags = list(dict.fromkeys([it[0] for it in spellings] + [it[-1] for it in spellings]))
         for shifted in self._signature.shifts(args, kwargs) if self._tags else ():
@@ -299,8 +307,16 @@ class Cached(_native.Function, Generic[P, R]):
                 f"{self!r} has too many tags to match those that an f-string spells differently; "
                 f"use at most {TAGS_MAX // 2}"
             )
-        arguments = (*args, *kwargs.values())
-        return Miss(self._table, key, owner, tags[:TAGS_MAX], self._ttl, arguments, self._producer)
+        return Miss(
+            self._producer, key, owner, tags[:TAGS_MAX], Call(args, kwargs, self._is_in_key)
+        )
+
+    def _is_in_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+        """Returns whether a call passes only key values, none of which the template omits."""
+        names = {*self._signature.positional[: len(args)], *kwargs}
+        is_named = len(names) == len(args) + len(kwargs) and names.issubset(self._used)
+        has_all = is_named or self._key_function is not None
+        return has_all and all(map(has_key_type, (*args, *kwargs.values())))
 
     def _method_attribute(self, instance: object, name: str) -> Any:
         """Called by the base class for an attribute of a bound method."""
@@ -349,12 +365,21 @@ class _ClassMethod(classmethod):  # type: ignore[type-arg]
         return self.__func__.__get__(type(instance) if owner is None else owner, owner)
 
 
+def _counts_of(table: Table, function: object, key: Template) -> Counts:
+    """Returns a function's counters. One that is defined again continues its predecessor's."""
+    named = getattr(function, "func", function)
+    name = getattr(named, "__qualname__", type(named).__qualname__)
+    # Only their keys distinguish lambdas, and the functions that one factory creates.
+    name = f"{getattr(named, '__module__', '')}.{name}" + (f" {key.text}" if "<" in name else "")
+    return table.functions.get(name) or table.functions.setdefault(name, Counts())
+
+
 def _claim(table: Table, key: Template, name: str, function: Callable[..., object]) -> None:
     """Refuses a second function with the same keys. A module that is run again may redefine one."""
     code = getattr(inspect.unwrap(function), "__code__", None)
-    claim = (key, name, code.co_filename if code else "")
-    if (other := table.functions.setdefault(key.shape, claim))[1:] != claim[1:]:
+    claim = (name, code.co_filename if code else "")
+    if (other := table.claims.setdefault(key.shape, claim)) != claim:
         raise ValueError(
-            f"{name} and {other[1]} have the same keys in one cache ({key.text!r}); give each a "
+            f"{name} and {other[0]} have the same keys in one cache ({key.text!r}); give each a "
             f"prefix, as in key='{name.rpartition('.')[2]}:{key.text}'"
         )

@@ -2,15 +2,12 @@
 
 import logging
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import Any
 
 from . import _native
 from ._native import MeshError, Peer, monotonic
 from ._splits import Detector
 from ._waits import Wait, finish, until, until_time
-
-if TYPE_CHECKING:
-    from ._flights import Flights
 
 logger = logging.getLogger("weft_mesh")
 
@@ -37,7 +34,7 @@ class PeerState:
     detector: Detector
     started_at: float = field(default_factory=monotonic)
     # The loads in flight of each cache that has a table in this peer.
-    flights: dict[_native.Store, "Flights"] = field(default_factory=dict)
+    flights: dict[_native.Store, dict[Any, Any]] = field(default_factory=dict)
     has_unconfirmed: bool = False
     is_closed: bool = False
     warned_at: float | None = None

@@ -2,14 +2,13 @@
 
 import contextlib
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any
 
 from . import _native
-from ._nesting import Producer
+from ._reads import Reads
 from ._table import Table
-from ._transactions import Reads
 from ._values import MISSING
 
 # A load of this age is overdue, unless the cache has slow loads. It may hang, or need a lock that
@@ -33,16 +32,14 @@ class Flight:
         self,
         table: Table,
         flights: Flights,
-        key: str,
-        owner: int,
+        slot: tuple[str, int, bool],
         arrival: int,
-        arguments: Iterable[object],
-        producer: Producer,
+        own: _native.Reservation,
+        reads: Reads,
     ) -> None:
-        self.table, self.flights, self.arrival = table, flights, arrival
-        self._reservation = table.store.reserve(key)
-        self.reads = Reads(arguments, producer)
-        self.slot = (key, owner, self.reads.has_connection())
+        self.table, self.flights, self.slot, self.arrival = table, flights, slot, arrival
+        # The reservation from the start of this attempt.
+        self.own, self.reads = own, reads
         self.thread = threading.get_ident()
         self.enclosing = _enclosing.get()
         self._start_clock()
@@ -65,7 +62,7 @@ class Flight:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        self.is_private |= bool(self.reads.snapshot) or not self.reads.is_storable()
+        self.is_private |= bool(self.reads.snapshot) or not self.reservation()
         if isinstance(error, Exception):
             self.error = error
         elif error and (waiters := list(self.wakers)) and self.flights.get(self.slot) is self:
@@ -79,9 +76,9 @@ class Flight:
             except RuntimeError:
                 # Its event loop has been closed.
                 waiter.withdraw()
+        self.reads.end()
         # The garbage collector closes an abandoned coroutine in an unrelated context.
         if _enclosing.get() is self:
-            self.reads.end()
             _enclosing.set(self.enclosing)
         if self.enclosing:
             self.enclosing.needs.remove(self)
@@ -89,10 +86,10 @@ class Flight:
 
     def reservation(self) -> _native.Reservation | None:
         """Returns the permit to store the result, which is as old as any data that it has read."""
-        if not self.reads.is_storable():
+        if self.reads.is_stale or self.reads.has_written():
             return None
         snapshot = self.reads.snapshot
-        return snapshot.reserve(self.table, self.slot[0]) if snapshot else self._reservation
+        return snapshot.reserve(self.table, self.slot[0]) if snapshot else self.own
 
     def withdraw(self) -> None:
         """Keeps further callers from waiting for this flight."""

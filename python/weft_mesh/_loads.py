@@ -8,16 +8,16 @@ finds began after its call, so it can take that result. It thus waits for two lo
 The result or error of a load in an older transaction reaches others only through the cache.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any
+import contextlib
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import Any, NamedTuple
 
-from . import _native, _nesting, _orm, _transactions
+from . import _native, _orm, _peer, _reads, _sources, _transactions
+from ._counts import Counts, Outcome, Reason
 from ._flights import Flight
 from ._keys import check_key
-from ._orm import drivers
-from ._peer import logger
 from ._table import Table, sequence
-from ._values import MISSING, encode
+from ._values import MISSING, Copies, encode
 
 # A caller loads for itself after waiting for this many loads that it could not share.
 _PRIVATE_WAITS_MAX = 2
@@ -25,94 +25,141 @@ _PRIVATE_WAITS_MAX = 2
 _FALLBACK_WARNING_INTERVAL_S = 10.0
 
 
+class Producer(NamedTuple):
+    """A cached function, or the loaders of one `Cache` object. `ttl` replaces the cache's."""
+
+    table: Table
+    counts: Counts
+    copy: bool | None
+    ttl: float | None = None
+
+
+class Call(NamedTuple):
+    """The arguments of a cached function."""
+
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    # Returns whether the key contains all of them.
+    is_in_key: Callable[[tuple[Any, ...], dict[str, Any]], bool]
+
+
 class Miss:
-    """One caller's miss of a key. `ttl` replaces the cache's, and `arguments` are the loader's."""
+    """One caller's miss of a key. A loader of `get_or_load` has no `call`."""
 
     # Whether any load that the caller finds from now on began after its call.
     _has_waited = False
     _private_waits = 0
+    # How the call will be counted. A lookup counts its own hit.
+    _verdict: tuple[Outcome, Reason | None] | None = ("misses", "error")
 
     def __init__(
         self,
-        table: Table,
+        producer: Producer,
         key: str,
         owner: int,
         tags: Sequence[str],
-        ttl: float | None = None,
-        arguments: Iterable[object] = (),
-        producer: _nesting.Producer | None = None,
+        call: Call | None = None,
     ) -> None:
-        self._table, self._key, self._owner, self._tags = table, check_key(key), owner, tags
-        self._ttl, self._arguments, self._arrival = ttl, arguments, next(sequence)
-        self._producer = producer or table.producers.loader(key)
+        self._producer, self._table, self._call = producer, producer.table, call
+        self._key, self._owner, self._tags = check_key(key), owner, tags
+        self._args = call.args if call else None
+        self._kwargs = call.kwargs if call else None
+        self._arrival = next(sequence)
 
     def load(self, loader: Callable[[], Any]) -> Any:
         """Returns the result of this caller's load, or of one that it can share."""
-        self._begin(loader)
-        try:
-            while mine := self._new_flight():
-                with mine:
-                    if (flight := self._board(mine, is_async=False)) is not mine:
-                        flight.wait(mine)
-                    if mine in (flight, flight.heir):
-                        found = self._prepare(mine)
-                        return self._fill(mine, loader()) if found is MISSING else found
-                if (found := self._outcome(flight)) is not MISSING:
-                    return found
-        except Exception as error:
-            if (found := self._fallback(error)) is MISSING:
-                raise
-            return found
-        return self._checked(loader())
+        with self._counting(loader):
+            try:
+                for transaction in _transactions.in_doubt(self._inputs):
+                    transaction.settle()
+                while mine := self._new_flight():
+                    with mine:
+                        if (flight := self._board(mine, is_async=False)) is not mine:
+                            flight.wait(mine)
+                        if mine in (flight, flight.heir):
+                            if (found := self._prepare(mine)) is not MISSING:
+                                return found
+                            value = loader()
+                            for transaction in mine.reads.in_doubt():
+                                transaction.settle()
+                            return self._fill(mine, value)
+                    if (found := self._outcome(flight)) is not MISSING:
+                        return found
+            except Exception as error:
+                if (found := self._fallback(error)) is MISSING:
+                    raise
+                return found
+            return self._checked(loader())
 
     async def load_async(self, loader: Callable[[], Awaitable[Any]]) -> Any:
         """Like `load`. If the loading task is cancelled, the newest waiting one takes over."""
-        self._begin(loader)
-        try:
-            while mine := self._new_flight():
-                with mine:
-                    if (flight := self._board(mine, is_async=True)) is not mine:
-                        await flight.wait_async(mine)
-                    if mine in (flight, flight.heir):
-                        found = self._prepare(mine)
-                        return self._fill(mine, await loader()) if found is MISSING else found
-                if (found := self._outcome(flight)) is not MISSING:
-                    return found
-        except Exception as error:
-            if (found := self._fallback(error)) is MISSING:
-                raise
-            return found
-        return self._checked(await loader())
+        with self._counting(loader):
+            try:
+                for transaction in _transactions.in_doubt(self._inputs):
+                    await transaction.settle_async()
+                while mine := self._new_flight():
+                    with mine:
+                        if (flight := self._board(mine, is_async=True)) is not mine:
+                            await flight.wait_async(mine)
+                        if mine in (flight, flight.heir):
+                            if (found := self._prepare(mine)) is not MISSING:
+                                return found
+                            value = await loader()
+                            for transaction in mine.reads.in_doubt():
+                                await transaction.settle_async()
+                            return self._fill(mine, value)
+                    if (found := self._outcome(flight)) is not MISSING:
+                        return found
+            except Exception as error:
+                if (found := self._fallback(error)) is MISSING:
+                    raise
+                return found
+            return self._checked(await loader())
 
-    def _begin(self, loader: object) -> None:
-        """Finds the load's sessions and connections, and the load that has called it."""
+    @contextlib.contextmanager
+    def _counting(self, loader: object) -> Iterator[None]:
+        """Finds the load's sessions and connections, and counts the call when it ends."""
         _orm.install()
-        self._arguments = drivers.sources(self._producer, loader, self._arguments)
-        if enclosing := _transactions.current_reads():
-            enclosing.producer.callees[self._producer] = None
-        _nesting.report()
+        call, self._is_keyed, self._is_independent = self._call, False, False
+        given = [*call.args, *call.kwargs.values()] if call else _sources.captured(loader)
+        _sources.report_transactions(loader, given)
+        self._inputs = given
+        if _orm.is_tracking():
+            self._inputs, has_database = _sources.inputs(self._producer, loader, given)
+            self._is_keyed = not has_database and (
+                call.is_in_key(call.args, call.kwargs)
+                if call
+                else _sources.are_in_key(given, self._key)
+            )
+        try:
+            yield
+        finally:
+            if self._verdict:
+                self._producer.counts.add(*self._verdict)
+                if not self._is_independent:
+                    _transactions.note_dependence()
 
     def _new_flight(self) -> Flight | None:
         """Returns None if the caller must not use the cache."""
-        flights = self._table.open(self._key)
-        if flights is None or _transactions.has_written():
+        if (flights := self._table.open()) is None:
+            self._verdict = ("bypasses", "joining" if _peer.may_cache() else "off")
+        # A load can turn out to be independent of the caller's writes.
+        elif _transactions.has_written(is_independent=self._is_keyed):
+            self._verdict = ("bypasses", "transaction")
             _transactions.count_bypass()
-            return None
-        return Flight(
-            self._table,
-            flights,
-            self._key,
-            self._owner,
-            self._arrival,
-            self._arguments,
-            self._producer,
-        )
+        else:
+            reservation = self._table.store.reserve(self._key)
+            reads = _reads.Reads(self._inputs, is_keyed=self._is_keyed)
+            slot = (self._key, self._owner, reads.has_connection())
+            return Flight(self._table, flights, slot, self._arrival, reservation, reads)
+        return None
 
     def _board(self, mine: Flight, *, is_async: bool) -> Flight:
         """Returns the flight to wait for, or `mine` if the caller must run the loader."""
+        if mine.reads.has_written():
+            return mine
         flight = mine.flights.setdefault(mine.slot, mine)
-        is_apart = self._private_waits >= _PRIVATE_WAITS_MAX or not mine.reads.is_storable()
-        if flight is mine or is_apart:
+        if flight is mine or self._private_waits >= _PRIVATE_WAITS_MAX:
             return mine
         reservation = flight.reservation()
         if flight.is_done or not reservation or reservation.is_overtaken():
@@ -127,31 +174,62 @@ class Miss:
     def _prepare(self, mine: Flight) -> Any:
         """Precedes the call of the loader. Returns a value if that has become unnecessary."""
         mine.needs.clear()
-        if (found := self._reread()) is MISSING and self._table.store.contains(self._key):
+        if mine.reads.has_written():
+            return MISSING
+        if (found := self._reread()) is not MISSING:
+            return found
+        if scope := mine.reads.choose_scope(self._table):
+            if (found := self._read(self._owner ^ scope.mask())) is not MISSING:
+                scope.use()
+        elif self._table.store.contains(self._key):
             self._table.count_collision()
         return found
 
     def _reread(self) -> Any:
         """Returns the value that another load has stored since the miss, if any."""
-        store = self._table.store
-        return store.get(self._key, self._owner, MISSING) if store.contains(self._key) else MISSING
+        return self._read(self._owner) if self._table.store.contains(self._key) else MISSING
+
+    def _read(self, owner: int) -> Any:
+        store, counts = self._table.store, self._producer.counts
+        value = store.get(self._key, owner, MISSING, self._args, self._kwargs, counts)
+        if value is not MISSING:
+            self._verdict = None
+        return value
 
     def _fill(self, flight: Flight, value: Any) -> Any:
         self._table.hedges.record_success(self._key, flight.began_at, _native.monotonic())
-        flight.reads.add_nearby(self._table)
-        flight.stored = stored = encode(self._key, value, copies=self._table.options.copy)
-        if stored is MISSING:
-            flight.is_private = True
-        elif not (
-            (reservation := flight.reservation())
-            and reservation.fill(stored, self._owner, self._tags, self._ttl)
-        ) and (snapshot := flight.reads.snapshot):
-            snapshot.count_refusal(self._table)
+        # The loader may have imported an ORM, whose statements nothing has seen.
+        flight.reads.finish(self._table, is_complete=not _orm.install())
+        self._is_independent = flight.reads.is_independent
+        flight.stored = encode(self._key, value, copy=self._producer.copy)
+        flight.is_private = flight.stored is MISSING
+        if not (reason := self._store(flight)):
+            self._producer.counts.add("fills")
+        self._verdict = ("bypasses" if reason == "transaction" else "misses", reason)
         return value
+
+    def _store(self, flight: Flight) -> Reason | None:
+        """Returns why the result was not stored, if it was not."""
+        reads, stored, owner = flight.reads, flight.stored, self._owner
+        if reads.has_written():
+            _transactions.count_bypass()
+            return "transaction"
+        if stored is MISSING or reads.is_stale:
+            return "value" if stored is MISSING else "error"
+        reservation, is_scoped = flight.reservation(), False
+        if (scope := reads.scope) and reads.snapshot and reads.snapshot is scope.snapshot:
+            reservation = reads.snapshot.reserve_late(self._table, self._key) or flight.own
+            owner, is_scoped = owner ^ scope.mask(), True
+        kind = (isinstance(stored, Copies), reads.is_independent, is_scoped)
+        if reservation and reservation.fill(stored, owner, self._tags, self._producer.ttl, kind):
+            return None
+        if reads.snapshot:
+            reads.snapshot.count_refusal(self._table)
+        return "snapshot" if reads.snapshot else "invalidated"
 
     def _checked(self, value: object) -> object:
         """Rejects the same values as a fill would, so that errors do not depend on the mesh."""
-        encode(self._key, value, copies=self._table.options.copy)
+        encode(self._key, value, copy=self._producer.copy)
         return value
 
     def _outcome(self, flight: Flight) -> Any:
@@ -163,8 +241,9 @@ class Miss:
             self._private_waits += 1
         elif flight.error is not None and (is_newer or not self._tags):
             raise flight.error
-        elif is_newer and flight.stored is not MISSING:
-            return self._table.decode(flight.stored) if self._table.decode else flight.stored
+        elif is_newer and (stored := flight.stored) is not MISSING:
+            self._verdict = ("hits", None)
+            return stored(None, self._args, self._kwargs) if isinstance(stored, Copies) else stored
         return self._reread()
 
     def _fallback(self, error: Exception) -> Any:
@@ -172,10 +251,11 @@ class Miss:
         table = self._table
         if not table.options.grace or _transactions.has_written() or table.open() is None:
             return MISSING
-        if (value := table.store.get_fallback(self._key, self._owner, MISSING)) is not MISSING:
-            _transactions.note_stale_read()
+        value = table.store.get_fallback(self._key, self._owner, MISSING, self._args, self._kwargs)
+        if value is not MISSING:
+            _reads.note_stale_read()
             if (now := _native.monotonic()) >= table.next_warning_at:
                 table.next_warning_at = now + _FALLBACK_WARNING_INTERVAL_S
                 message = "a load failed, so the cache %r serves an expired value"
-                logger.warning(message, table.name, exc_info=error)
+                _peer.logger.warning(message, table.name, exc_info=error)
         return value

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from . import _delivery, _native, _nesting, _project, _rendezvous, _settings, _splits, _waits
+from . import _counts, _delivery, _native, _project, _rendezvous, _settings, _splits, _waits
 from ._delivery import PeerState as PeerState
 from ._native import MeshError, Peer, monotonic
 from ._settings import Duration
@@ -59,6 +59,8 @@ class _Application:
     # Whether a library joined before any cache existed. The first cache then replaces the project.
     is_project_guessed: bool = False
     is_caching: bool = True
+    # Why caching would be unsafe, whatever the settings say.
+    obstacle: str | None = None
     # The process that is in `close`, and its peer.
     closing: tuple[int, Peer] | None = None
     # The process, time and cause of the last failure to start.
@@ -147,8 +149,8 @@ async def flush_async(timeout: Duration = _TIMEOUT_DEFAULT_S) -> None:
 
 def status() -> Status:
     """Joins the mesh if necessary, and returns the state of this process's peer."""
-    is_caching = _apply_switch()
-    peer = start() if is_caching else _native.running_peer() or _TURNED_OFF
+    is_caching, cause = _apply_switch(), _app.obstacle or _TURNED_OFF
+    peer = start() if is_caching else _native.running_peer() or cause
     if not isinstance(peer, Peer):
         return Status(peer)
     _waits.run(_waits.finish(peer.refresh()))
@@ -157,7 +159,7 @@ def status() -> Status:
         warning for _, warning in peer.state.detector.warnings(peer, is_fresh=True)
     ]
     fields["warnings"] += _several_projects(peer)
-    return Status(peer.problem if is_caching else _TURNED_OFF, **fields)
+    return Status(peer.problem if is_caching else cause, **fields)
 
 
 def close() -> None:
@@ -165,7 +167,8 @@ def close() -> None:
 
     This happens by itself at exit. Call it in a process that must fork without threads.
     """
-    _nesting.report(is_final=True)
+    if not is_exiting():
+        _counts.reset()
     if not (peer := _native.running_peer()):
         _waits.run(_closed())
         return
@@ -205,6 +208,13 @@ def add_project(project: Path, cache: str | None = None) -> None:
 def may_cache() -> bool:
     """Returns False while caching is turned off, or the process is exiting."""
     return _apply_switch() and not is_exiting()
+
+
+def forbid_caching(cause: str) -> None:
+    """Turns caching off for the rest of the process. Invalidations are still published."""
+    _app.obstacle = cause
+    logger.warning("%s", cause)
+    _apply_switch()
 
 
 def is_exiting() -> bool:
@@ -294,7 +304,7 @@ def current_settings() -> _settings.Settings:
 
 def _apply_switch() -> bool:
     """Returns whether caching is on. Leaving empties the caches, so a hit need not check it."""
-    is_caching = _settings.is_caching(_app.arguments)
+    is_caching = _settings.is_caching(_app.arguments) and not _app.obstacle
     was_caching, _app.is_caching = _app.is_caching, is_caching
     if was_caching and not is_caching:
         close()

@@ -5,7 +5,6 @@ application's functions among them. It therefore ignores a pool's other connecti
 """
 
 import contextlib
-import dis
 import functools
 import sys
 import threading
@@ -30,9 +29,17 @@ _LINKS = ("__call__", "_LocalProxy__wrapped", "app")
 _SLOTS = (types.GetSetDescriptorType, types.MemberDescriptorType)
 
 
-def reachable(function: object, *roots: object) -> list[object]:
-    """Returns the objects that the function can reach from its variables and from `roots`."""
-    return _Search(function).run([function, *roots])
+def reachable(function: object) -> list[object]:
+    """Returns the objects that the function can reach from its variables."""
+    return _Search(function).run([function])
+
+
+def bound_to(function: types.FunctionType) -> Iterator[object]:
+    """Yields the function's default values, and those of the variables that it encloses."""
+    yield from (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
+    for cell in function.__closure__ or ():
+        with contextlib.suppress(ValueError):
+            yield cell.cell_contents
 
 
 class _Search:
@@ -85,13 +92,9 @@ class _Search:
         package = str(variables.get("__name__")).partition(".")[0]
         if package != self._package and _is_library(package, code.co_filename):
             return
-        names, global_names = _names_of(code)
-        self._names |= names
-        yield from map(variables.get, global_names)
-        yield from (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
-        for cell in function.__closure__ or ():
-            with contextlib.suppress(ValueError):
-                yield cell.cell_contents
+        self._names |= (names := _names_of(code))
+        yield from map(variables.get, names)
+        yield from bound_to(function)
 
 
 _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
@@ -133,19 +136,16 @@ def _layout(kind: type) -> tuple[list[Mapping[str, Any]], Any]:
 
 
 @functools.lru_cache(_MEMO_MAX)
-def _names_of(code: types.CodeType) -> tuple[set[str], set[str]]:
-    """Returns the names that may be attributes or items, and those of globals."""
-    loads = (it for it in dis.get_instructions(code) if it.opname == "LOAD_GLOBAL")
-    global_names = {it.argval for it in loads}
+def _names_of(code: types.CodeType) -> set[str]:
+    """Returns the names that may be globals, attributes or items."""
     # A library's property often returns the attribute with an underscore before its name.
     names = {prefix + name for name in code.co_names for prefix in ("", "_")}
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
-            inner = _names_of(constant)
-            names, global_names = names | inner[0], global_names | inner[1]
+            names |= _names_of(constant)
         elif isinstance(constant, str) and constant.isidentifier():
             names.add(constant)
-    return names, global_names
+    return names
 
 
 @functools.lru_cache(_MEMO_MAX)

@@ -81,11 +81,16 @@ def is_caching(arguments: Mapping[str, object]) -> bool:
         if not isinstance(given, bool):
             raise TypeError(f"invalid caching: expected True or False, not {given!r}")
         return given
-    text = _variable("WEFT_CACHING")
+    return switch("WEFT_CACHING")
+
+
+def switch(variable: str) -> bool:
+    """Returns a variable that is on unless it is set otherwise."""
+    text = _variable(variable)
     try:
         return text is None or bool(_native.parse_setting("caching", text))
     except ValueError as error:
-        raise ValueError(f"invalid WEFT_CACHING: {error}") from None
+        raise ValueError(f"invalid {variable}: {error}") from None
 
 
 def name(value: object) -> str:

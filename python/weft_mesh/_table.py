@@ -2,17 +2,13 @@
 
 import functools
 import itertools
-from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
 
-from . import _native, _peer
+from . import _counts, _native, _peer
+from ._counts import Counts, Stats
 from ._hedges import Hedges
 from ._native import MeshError, Peer
-from ._nesting import Producer, Producers
-
-if TYPE_CHECKING:
-    from ._flights import Flights
-    from ._templates import Template
 
 # The owner of values that belong to no decorated function. As a reader, it accepts any value.
 ANY_OWNER = 0
@@ -20,8 +16,6 @@ ANY_OWNER = 0
 _WARNINGS_MAX = 256
 # A few collisions are harmless, so a cache reports them only from this number on.
 _COLLISIONS_MAX = 100
-# The keys of one change whose order is checked. Those of a bulk invalidation are alike.
-_TARGETS_MAX = 16
 
 # Caches live as long as the process.
 tables: dict[str, "Table"] = {}
@@ -45,40 +39,30 @@ class Table:
 
     def __init__(self, name: str, options: Options, is_bypassed: Callable[..., bool]) -> None:
         self.name, self.options = name, options
-        self.decode: Callable[[bytes], object] | None = None
-        if options.copy:
-            # Most workers do not need this module.
-            import pickle
-
-            self.decode = pickle.loads
-        self.store = _native.Store(name, options, is_bypassed, self.decode)
-        # For each shape of key template: the template, and the name and file of its function.
-        self.functions: dict[tuple[str, ...], tuple[Template, str, str]] = {}
-        self.producers = Producers(name)
+        # The calls of the cache's own methods, and those of each function by its name.
+        self.counts, self.functions = Counts(), dict[str, Counts]()
+        self.store = _native.Store(name, options, is_bypassed, self.counts)
+        # For each shape of key template, the name and file of its function.
+        self.claims: dict[tuple[str, ...], tuple[str, str]] = {}
         self.hedges = Hedges()
         # The monotonic time from which serving an expired value is logged again.
         self.next_warning_at = 0.0
         self._collisions = 0
 
-    def open(self, missed: str | None = None) -> "Flights | None":
-        """Joins the mesh if necessary. Returns None while this process must not store values.
-
-        `missed` is a key that the caller did not find, and that a new table has yet to count.
-        """
+    def open(self) -> dict[Any, Any] | None:
+        """Joins the mesh if necessary. Returns None while this process must not store values."""
         peer = _peer.start() if _peer.may_cache() else None
         if not isinstance(peer, Peer):
             return None
-        flights = self.attach(peer, missed)
+        flights = self.attach(peer)
         return None if peer.problem else flights
 
-    def attach(self, peer: Peer, missed: str | None = None) -> "Flights":
+    def attach(self, peer: Peer) -> dict[Any, Any]:
         """Creates the table in `peer` if necessary, and returns its loads in flight."""
         state: _peer.PeerState = peer.state
         if (flights := state.flights.get(self.store)) is None:
             self.store.attach(peer)
             flights = state.flights.setdefault(self.store, {})
-            if missed is not None:
-                self.store.get(missed, ANY_OWNER, None)
         return flights
 
     def count_collision(self) -> None:
@@ -91,37 +75,26 @@ class Table:
                 "or use a key function"
             )
 
-    def stats(self) -> dict[str, int]:
-        """Returns the counters of this process's table, or none if it has no peer."""
+    def stats(self) -> Stats:
+        """Joins the mesh if necessary, and returns this process's statistics."""
         self.open()
-        if not (peer := _native.running_peer()):
-            return {}
-        self.attach(peer)
-        return self.store.stats()
+        fields = _counts.total([self.counts, *self.functions.values()])
+        if peer := _native.running_peer():
+            self.attach(peer)
+            fields |= self.store.stats()
+        return Stats(**fields)
 
 
 class Change:
     """The invalidation of some keys, of a tag, or else of a whole table."""
 
-    __slots__ = ("keys", "number", "producer", "published_at", "table", "tag")
+    __slots__ = ("keys", "number", "published_at", "table", "tag")
 
     def __init__(
-        self,
-        table: Table,
-        keys: Sequence[str] | None = None,
-        tag: str | None = None,
-        producer: Producer | None = None,
+        self, table: Table, keys: Sequence[str] | None = None, tag: str | None = None
     ) -> None:
-        self.table, self.keys, self.tag, self.producer = table, keys, tag, producer
+        self.table, self.keys, self.tag = table, keys, tag
         self.number, self.published_at = next(sequence), 0.0
-
-    def targets(self) -> Iterator[tuple[str, set[Producer]]]:
-        """Yields the tag or the first keys, each with the producers that it may affect."""
-        producers = self.table.producers
-        if self.keys is None:
-            yield self.tag or "", producers.of_tag(self.tag)
-        for key in (self.keys or ())[:_TARGETS_MAX]:
-            yield key, {self.producer} if self.producer else producers.of_key(key)
 
     def publish(self, *, is_in_doubt: bool = False) -> Peer:
         """Applies the invalidation here and queues it for the other processes, without waiting.

@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import re
 import string
 from typing import Any
 
@@ -39,14 +38,12 @@ class Template:
         except ValueError as error:
             raise ValueError(f"invalid {role} template {text!r}: {error}") from None
         self.text, self._signature = text, signature
-        # Whether the latest miss had a value such as a float, whose text begins with a backslash.
-        self.has_marked_value = False
         self.parameters = {field.parameter for field in fields}
         # The literal parts, which are all that distinguishes the keys of two templates.
         self.shape = (prefix, *(field.suffix for field in fields))
         # A value ends at the first character of the text after it, unless that is escaped.
-        self._separators = sorted({field.suffix[0] for field in fields[:-1]})
-        escaped = ["\\", *self._separators] if self._separators else []
+        separators = sorted({field.suffix[0] for field in fields[:-1]})
+        escaped = ["\\", *separators] if separators else []
         self.native = _native.Template(prefix, fields, escaped, _keys.describe)
 
     def tags(self, named: dict[str, Any]) -> list[str]:
@@ -75,30 +72,6 @@ class Template:
             with contextlib.suppress(Exception):
                 texts.add(self.native.format(named | {name: value})[0])
         return len(texts) > 1
-
-    def can_produce(self, key: str) -> bool:
-        """Returns whether the key is escaped, and has no value in Python's own spelling."""
-        if self.has_marked_value and "\\" not in key:
-            return False
-        separators = re.escape("".join(self._separators))
-        value = rf"((?:[^\\{separators}]|\\.)*)" if separators else "(.*)"
-        match = re.fullmatch(value.join(map(re.escape, self.shape)), key, re.DOTALL)
-        return match is not None and {"None", "True", "False"}.isdisjoint(match.groups())
-
-    def resembles(self, key: str) -> bool:
-        """Like `fits`, for a template that has both fields and literal text."""
-        return bool(self.parameters) and any(self.shape) and self.fits(key)
-
-    def fits(self, key: str) -> bool:
-        """Returns whether an f-string with this template's text could give the key."""
-        if not self.parameters:
-            return key == self.shape[0]
-        rest = key.removeprefix(self.shape[0])
-        for literal in self.shape[1:-1]:
-            _, found, rest = rest.partition(literal)
-            if not found:
-                return False
-        return key.startswith(self.shape[0]) and rest.endswith(self.shape[-1])
 
 
 def of_all_parameters(signature: Signature) -> str:

@@ -2,17 +2,18 @@
 
 A transaction that has only read may see an old snapshot, so its fills use reservations from its
 start. One that has written bypasses the caches, and publishes its invalidations again at its end.
+One that is *in doubt* has run a query that can write, and its database is asked at a cached call.
 """
 
-import contextlib
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
+from typing import Protocol
 
-from . import _native, _nesting, _peer
+from . import _native, _peer
 from ._native import MeshError, Peer
 from ._snapshots import Snapshot
-from ._table import Change, Table, sequence, warn_once
+from ._table import Change, sequence, warn_once
 from ._values import PLAIN_TYPES
 
 # The invalidations that one transaction keeps. Beyond this, it empties their caches instead.
@@ -27,6 +28,9 @@ _ROUNDS_MAX = 4
 # The SQLSTATEs of a serialization failure and a deadlock, after which the server has rolled back.
 _ROLLBACK_STATES = ("40001", "40P01")
 
+# The levels of doubt. One about a view is settled before a fill, and the other also before a hit.
+ABOUT_VIEW, ABOUT_ROUTINE = 1, 2
+
 # Waits until another process has the peer's invalidations.
 Wait = Callable[[Peer], None]
 
@@ -40,41 +44,84 @@ nearby_hooks: list[Callable[[], list["Transaction"]]] = []
 _entered: ContextVar[tuple["weakref.ref[Transaction]", ...]] = ContextVar(
     "weft_mesh_transactions", default=()
 )
-_reads: ContextVar["Reads | None"] = ContextVar("weft_mesh_reads", default=None)
-# Returns the state of the load that the caller is running, if any.
-current_reads = _reads.get
+current_load: ContextVar["Load | None"] = ContextVar("weft_mesh_reads", default=None)
+
+
+class Load(Protocol):
+    """What a running load records. See `_reads.Reads`."""
+
+    has_source: bool
+    is_dependent: bool
+    is_stale: bool
+    rows: tuple[object, ...]
+
+    def add(self, transactions: Iterable["Transaction"], snapshot: Snapshot | None) -> None:
+        """Records that the load has read in these transactions."""
 
 
 class Transaction:
     """The state of one transaction. `is_block` marks one that only a `with` block describes."""
 
     is_open, has_written, has_connection = True, False, True
-    bypasses = 0
+    bypasses = doubt = 0
     _writer: _native.Writer | None = None
 
     def __init__(self, snapshot: Snapshot | None, *, is_block: bool = False) -> None:
         self.snapshot, self.is_block = snapshot, is_block
         self.number = snapshot.number if snapshot else next(sequence)
         self.pending: set[Change] = set()
+        self._reference, self._serial = weakref.ref(self), next(sequence)
+
+    def mask(self) -> int:
+        """Returns what distinguishes the owner of an entry that only this transaction may read."""
+        return hash(f"transaction {self._serial}") % 2**64
 
     def enter(self) -> None:
         """Applies the transaction to the later calls of this thread, task or greenlet."""
-        if weakref.ref(self) not in _entered.get():
-            _entered.set(tuple(map(weakref.ref, [*entered(), self])))
+        if self._reference not in (references := _entered.get()):
+            kept = [it for it in references if (other := it()) and other.is_open]
+            _entered.set((*kept, self._reference))
 
     def write(self) -> None:
         """Makes the caller bypass the caches until the transaction ends."""
         if not self.has_written:
-            self.has_written, self._writer = True, _native.Writer()
+            self.has_written, self.doubt, self._writer = True, 0, _native.Writer()
         self.enter()
+
+    def suspect(self, level: int) -> None:
+        """Records a query that may have written."""
+        self.doubt = max(self.doubt, level)
+        if level == ABOUT_ROUTINE:
+            self._writer = self._writer or _native.Writer()
+            self.enter()
+
+    def may_have_written(self) -> bool:
+        """Returns whether its data must be kept out of the caches."""
+        return self.has_written or self.doubt == ABOUT_ROUTINE
+
+    def ask(self) -> bool | None:
+        """Returns whether the database has seen a write, or None if it cannot be asked now."""
+
+    def settle(self) -> None:
+        """Ends the doubt if possible."""
+        if self.is_open and (has_written := self.ask()) is not None:
+            self.doubt, self._writer = 0, self._writer if self.has_written else None
+            if has_written:
+                self.write()
+
+    async def settle_async(self) -> None:
+        """Like `settle`, for a caller that can await an asynchronous driver."""
+        self.settle()
 
     def use(self, *, writes: bool = False) -> None:
         """Records that the caller, and any load that it is running, uses the transaction."""
-        if writes or self.has_written:
+        if writes:
             self.write()
-        if reads := _reads.get():
-            reads.has_source = True
-            reads.add([self], self.snapshot)
+        elif self._writer:
+            self.enter()
+        if load := current_load.get():
+            load.has_source = load.is_dependent = True
+            load.add([self], self.snapshot)
 
     def defer(self, changes: Iterable[Change]) -> None:
         """Publishes the changes again when the transaction ends."""
@@ -84,9 +131,8 @@ class Transaction:
             # With one round per cache, each is emptied after those that its loaders read.
             self.pending = {Change(table) for _ in affected for table in affected}
 
-    @contextlib.contextmanager
-    def committing(self, wait: Wait, violation: type[Exception]) -> Iterator[None]:
-        """Surrounds the commit. Other processes get the changes first, in case this one dies.
+    def commit(self, commit: Callable[[], object], wait: Wait, violation: type[Exception]) -> None:
+        """Calls `commit`. Other processes get the changes first, in case this one dies.
 
         `violation` is the ORM's exception for a constraint. Its other ones wrap the driver's.
         """
@@ -95,25 +141,24 @@ class Transaction:
             if peer := self.publish() if is_old else _native.running_peer():
                 wait(peer)
         try:
-            yield
+            commit()
         except BaseException as error:
             state = getattr(error.__cause__, "sqlstate", getattr(error.__cause__, "pgcode", None))
             if not (isinstance(error, violation) or state in _ROLLBACK_STATES):
                 # The database may still commit.
                 self.publish(is_in_doubt=True)
             raise
+        self.doubt = 0
 
     def end(self) -> Peer | None:
         """Publishes the changes. Returns the peer if the caller must wait for their delivery."""
         self.is_open, self._writer = False, None
         try:
-            return self.publish()
+            return self.publish() if self.pending else None
         except BaseException:
             # A timeout's signal handler can interrupt the first attempt.
             self.publish()
             raise
-        finally:
-            _nesting.settle(target for it in self.pending.copy() for target in it.targets())
 
     def publish(self, *, is_in_doubt: bool = False) -> Peer | None:
         """Publishes in the application's order, and at the end in several rounds."""
@@ -128,82 +173,17 @@ class Transaction:
         return peer
 
 
-class Reads:
-    """The transactions in which a load reads. Create it after the load's own reservation."""
-
-    def __init__(self, arguments: Iterable[object], producer: _nesting.Producer) -> None:
-        self.producer, self._number, self._enclosing = producer, next(sequence), _reads.get()
-        self._transactions: set[Transaction] = set()
-        # The oldest one, if it is older than the load.
-        self.snapshot: Snapshot | None = None
-        # Whether the load has used an expired value.
-        self.is_stale = False
-        # Whether it has been seen to use any transaction.
-        self.has_source = False
-        # The latest kinds of ORM objects whose transactions have been added.
-        self.rows: tuple[object, ...] = ()
-        # The identity of the connection on which it last asked the database about writes.
-        self.probed = 0
-        self._nearby = _nearby()
-        for transaction in entered():
-            self.add([transaction], transaction.snapshot)
-        token = _reads.set(self)
-        try:
-            _use_arguments(arguments)
-        finally:
-            _reads.reset(token)
-
-    def begin(self) -> None:
-        """Records the transactions that the caller uses from now on."""
-        _reads.set(self)
-
-    def end(self) -> None:
-        """Passes everything on to the load that has called this one."""
-        _reads.set(enclosing := self._enclosing)
-        if enclosing:
-            enclosing.add(self._transactions, self.snapshot)
-            enclosing.is_stale |= self.is_stale
-            enclosing.has_source |= self.has_source
-            self._enclosing = None
-
-    def add(self, transactions: Iterable[Transaction], snapshot: Snapshot | None) -> None:
-        """Records that the load has read in these transactions."""
-        for transaction in list(transactions):
-            if transaction not in self._transactions:
-                self._transactions -= self._finished()
-                self._transactions.add(transaction)
-        if snapshot and snapshot.number < (self.snapshot.number if self.snapshot else self._number):
-            self.snapshot = snapshot
-
-    def add_nearby(self, table: Table) -> None:
-        """Presumes that a finished load without a known source has used the caller's sessions.
-
-        It may have reached their rows through a closure, or queried them in another thread.
-        """
-        for it in () if self.has_source else (*self._nearby, *_nearby()):
-            self.add([it], it.snapshot if it.snapshot and it.snapshot.is_recent(table) else None)
-
-    def has_connection(self) -> bool:
-        """Returns whether the caller is in a transaction that occupies a connection."""
-        return any(it.has_connection for it in (*self._transactions, *self._nearby))
-
-    def is_storable(self) -> bool:
-        """Returns False if the result may contain uncommitted or expired data."""
-        has_written = (it.has_written for it in self._transactions - self._finished())
-        return not (self.is_stale or (self._transactions and any(has_written)))
-
-    def _finished(self) -> set[Transaction]:
-        """Returns those that the loader has both begun and ended, as it does for any caller."""
-        ended = (it for it in self._transactions.copy() if not it.is_open)
-        return {it for it in ended if it.number > self._number}
-
-
 def entered() -> list[Transaction]:
     """Returns the open transactions of this thread, task or greenlet, oldest first."""
     return [it for reference in _entered.get() if (it := reference()) and it.is_open]
 
 
-def _use_arguments(arguments: Iterable[object]) -> None:
+def nearby() -> list[Transaction]:
+    """Returns the transactions of the sessions that the caller has recently created or used."""
+    return [transaction for hook in nearby_hooks for transaction in hook()]
+
+
+def use_arguments(arguments: Iterable[object]) -> None:
     """Records that the caller uses the transactions to which its arguments belong."""
     for hook in argument_hooks:
         for argument in arguments:
@@ -211,21 +191,54 @@ def _use_arguments(arguments: Iterable[object]) -> None:
                 hook(argument)
 
 
+def in_doubt(arguments: Iterable[object]) -> list[Transaction]:
+    """Returns the caller's transactions that must be settled before it can have a hit."""
+    if not _native.has_writers():
+        return []
+    use_arguments(arguments)
+    nearby()
+    doubted = [it for it in entered() if it.doubt == ABOUT_ROUTINE]
+    return [] if any(it.has_written for it in entered()) else doubted
+
+
 def has_written(
+    is_independent: bool = False,
     instance: object = None,
     args: tuple[object, ...] | None = None,
     kwargs: dict[str, object] | None = None,
 ) -> bool:
-    """Returns whether a call must bypass the caches."""
-    # Another task or thread may have written through a session among the arguments.
-    if argument_hooks and args is not None:
-        _use_arguments((instance, *args, *(kwargs or {}).values()))
-    for hook in nearby_hooks:
-        hook()
+    """Returns whether a call must bypass the caches. Only a block affects an independent one."""
+    if not is_independent:
+        # Another task or thread may have written through a session among the arguments.
+        if argument_hooks and args is not None:
+            use_arguments((instance, *args, *(kwargs or {}).values()))
+        for hook in nearby_hooks:
+            hook()
     for reference in _entered.get():
-        if (it := reference()) and it.is_open and it.has_written:
+        if (
+            (it := reference())
+            and it.is_open
+            and it._writer
+            and (it.is_block or not is_independent)
+        ):
+            note_dependence()
             return True
     return False
+
+
+def note_dependence() -> None:
+    """Records that the load that the caller is running, if any, may depend on a database."""
+    if load := current_load.get():
+        load.is_dependent = True
+
+
+def report(cause: str) -> None:
+    """Warns of an untracked transaction, unless the caller is in a block or has written."""
+    if not (has_written() or any(it.is_block for it in entered())):
+        warn_once(
+            f"{cause}, so old or uncommitted rows could be cached; put writes in a `changing` "
+            "block and other transactions in `snapshot`, in the thread or task that runs them"
+        )
 
 
 def count_bypass() -> None:
@@ -239,15 +252,9 @@ def count_bypass() -> None:
             )
 
 
-def note_stale_read() -> None:
-    """Keeps the load that the caller is running, if any, from storing its result."""
-    if reads := _reads.get():
-        reads.is_stale = True
-
-
 def defer(change: Change) -> None:
     """Adds a change to the caller's transactions, which may yet commit the data behind it."""
-    _nearby()
+    nearby()
     writers = [it for it in entered() if it.has_written or not it.is_block]
     # Of nested blocks, the outermost ends last.
     outermost = next((it for it in writers if it.is_block), None)
@@ -259,11 +266,7 @@ def defer(change: Change) -> None:
 def publish(change: Change) -> Peer:
     """Publishes a change now, and again after the caller's uncommitted writes, without waiting."""
     defer(change)
-    peer = change.publish()
-    if not any(it.pending for it in entered()):
-        for text, producers in change.targets():
-            _nesting.record(text, producers)
-    return peer
+    return change.publish()
 
 
 def invalidate(change: Change) -> None:
@@ -274,10 +277,6 @@ def invalidate(change: Change) -> None:
 async def invalidate_async(change: Change) -> None:
     """Like `invalidate`. Cancelling it abandons only the wait."""
     await _peer.hand_over_async(publish(change))
-
-
-def _nearby() -> list[Transaction]:
-    return [transaction for hook in nearby_hooks for transaction in hook()]
 
 
 def _is_old(change: Change) -> bool:

@@ -3,6 +3,7 @@
 import itertools
 import operator
 import types
+from collections.abc import Callable
 from typing import Any
 
 from ._table import warn_once
@@ -16,14 +17,26 @@ _READERS = ("__next__", "__anext__", "fetchall")
 PLAIN_TYPES = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
 
 
-def encode(key: str, value: object, *, copies: bool) -> object:
+class Copies:
+    """A stored result of which each hit gets a copy. The hit calls it with its own arguments."""
+
+    __slots__ = ("_data", "_decode")
+
+    def __init__(self, decode: Callable[[bytes], object], data: bytes) -> None:
+        self._decode, self._data = decode, data
+
+    def __call__(self, _instance: object, _args: object, _kwargs: object) -> object:
+        return self._decode(self._data)
+
+
+def encode(key: str, value: object, *, copy: bool | None) -> object:
     """Returns what to store for a value, or MISSING. Raises TypeError if it cannot be cached."""
     is_single_use = type(value) not in PLAIN_TYPES and _is_single_use(value)
-    if copies:
-        import pickle  # See `Table`.
+    if copy:
+        import pickle  # Most workers do not need it.
 
         try:
-            return pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
+            return Copies(pickle.loads, pickle.dumps(value, pickle.HIGHEST_PROTOCOL))
         except (pickle.PicklingError, AttributeError, TypeError) as error:
             if not is_single_use:
                 message = f"cannot copy the value for the key {key[:80]!r}: {error}"
@@ -38,7 +51,7 @@ def encode(key: str, value: object, *, copies: bool) -> object:
     kind = type(value).__name__
     # Programs share these on purpose. A temporary file lasts only as long as its object.
     is_shared = isinstance(value, itertools.count | itertools.cycle) or kind == _TEMPORARY_FILE
-    if is_shared and not copies:
+    if is_shared and not copy:
         warn_once(f"the callers of a cached function share one position in its {kind}")
         return value
     if not isinstance(value, _REFUSED):

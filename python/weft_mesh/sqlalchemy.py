@@ -9,6 +9,7 @@ from . import _orm, _transactions
 from ._cache import Cache, change_of
 from ._cached import Cached
 from ._orm.sqlalchemy import is_in_transaction, transaction_of, unwrapped, wait
+from ._orm.wrapping import require_hooks
 
 if TYPE_CHECKING:
     # This module needs greenlet, which is optional.
@@ -42,6 +43,7 @@ def invalidate_on_commit(
     given: Any = session() if callable(session) and hasattr(session, "registry") else session
     if not issubclass(type(owner := unwrapped(given)), Session | Connection):
         raise TypeError(f"expected an SQLAlchemy session or an open connection, not {session!r}")
+    require_hooks()
     change, transaction = change_of(target, args, kwargs), transaction_of(owner)
     transaction.defer([change])
     if is_open := is_in_transaction(owner):

@@ -7,14 +7,22 @@ import re
 import sys
 
 from .._table import warn_once
+from . import wrapping
 
 # The modules that need hooks, and the oldest version of their package that these support.
 _untracked = {"django.db": (4, 1), "sqlalchemy.engine": (2, 0), "sqlalchemy.orm": (2, 0)}
+_tracked: list[str] = []
 
 
-def install() -> None:
-    """Installs any missing hooks. Importing a submodule does that, once."""
-    for module, oldest in _untracked.copy().items():
+def is_tracking() -> bool:
+    """Returns whether any ORM has its hooks."""
+    return bool(_tracked)
+
+
+def install() -> bool:
+    """Installs any missing hooks, by importing a submodule. Returns whether there were any."""
+    count = len(_tracked)
+    for module, oldest in _untracked.copy().items() if wrapping.is_enabled else ():
         if module not in sys.modules:
             continue
         package = module.partition(".")[0]
@@ -34,3 +42,5 @@ def install() -> None:
         else:
             from . import sqlalchemy_sessions  # noqa: F401
         _untracked.pop(module, None)
+        _tracked.append(module)
+    return len(_tracked) > count

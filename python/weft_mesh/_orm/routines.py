@@ -1,20 +1,32 @@
 """Finds out whether a query writes through a function or view of PostgreSQL or MySQL.
 
-Each check takes the driver's connection, so that the ORM does not see its queries.
+Only a call of a cache sends a statement for this. It uses the driver's connection, so that the ORM
+does not see it.
 """
 
 import contextlib
 import functools
+import math
 import re
 from typing import Any
 
 from .._native import monotonic
 from .._table import warn_once
-from .._transactions import current_reads
-from .sql import plain_name, routines_in
+from .._transactions import ABOUT_ROUTINE, ABOUT_VIEW, Transaction, current_load
+from .sql import MEMO_LENGTH_MAX, Kind, kind_of, memoised_kind_of, plain_name, routines_in
 
 # PostgreSQL assigns a transaction's ID at its first write.
-_HAS_WRITTEN = "SELECT 1 WHERE pg_catalog.txid_current_if_assigned() IS NOT NULL"
+_HAS_WRITTEN = "SELECT pg_catalog.txid_current_if_assigned() IS NOT NULL AS written"
+# Whether a view or row policy calls a function that is neither built in nor written in C.
+_HAS_VIEWS = (
+    "EXISTS (SELECT FROM pg_catalog.pg_depend JOIN pg_catalog.pg_proc p ON p.oid = refobjid "
+    "WHERE refclassid = 'pg_proc'::regclass AND refobjid >= 16384 AND prolang <> 13 "
+    "AND classid IN ('pg_rewrite'::regclass, 'pg_policy'::regclass))"
+)
+# In libpq, the state of a connection that is idle in a valid transaction.
+_IN_TRANSACTION = 2
+# The SQLSTATE of a statement in a transaction that has already failed.
+_ABORTED = "25P02"
 _WRITING_FUNCTIONS = (
     "SELECT routine_name FROM information_schema.routines "
     "WHERE routine_type = 'FUNCTION' AND sql_data_access NOT IN ('NO SQL', 'READS SQL DATA')"
@@ -23,24 +35,22 @@ _VIEWS = (
     "SELECT table_name, view_definition FROM information_schema.views "
     "WHERE table_schema NOT IN ('mysql', 'sys')"
 )
-# A probe after another statement could precede `SET TRANSACTION`, which would then fail.
-_QUERY = re.compile(r"\b(?:select|fetch|table)\b", re.IGNORECASE)
 # The catalog is read again after this time, because a migration can change it.
-_CATALOG_AGE_MAX_S = 60
+CATALOG_AGE_MAX_S = 60
 _CATALOGS_MAX = 64
+# The distinct queries that a transaction keeps for a new catalog. A further one counts as a write.
+_UNCHECKED_MAX = 4_096
 
 
 class _Catalog:
-    """The stored functions of a MySQL server that may write, and the views that may call them."""
+    """What is known of the functions and views that may write in one database."""
 
-    is_loaded = False
-    functions: set[str]
-    views: list[tuple[str, str]]
-
-    def load(self, connection: Any) -> None:
-        self.functions = {plain_name(name) for (name,) in _query(connection, _WRITING_FUNCTIONS)}
-        views = _query(connection, _VIEWS) if self.functions else []
-        self.views, self.is_loaded = [(name.lower(), text) for name, text in views], True
+    expires_at = -math.inf
+    # For PostgreSQL.
+    has_views = True
+    # For MySQL.
+    functions: frozenset[str] = frozenset()
+    views: tuple[tuple[str, str], ...] = ()
 
     def writer_in(self, statement: str) -> str | None:
         """Returns such a function that the statement calls, directly or through views."""
@@ -61,44 +71,103 @@ class _Catalog:
         return None
 
 
-def may_write_in_mysql(statement: str, connection: Any, database: object) -> bool:
-    """Call it before the query, whose rows could otherwise still occupy the connection."""
-    # Reading the catalog would change the result of a statement such as `SELECT FOUND_ROWS()`.
-    if "from" not in statement.lower() and not routines_in(statement):
-        return False
-    catalog = _catalog(database, monotonic() // _CATALOG_AGE_MAX_S)
-    if not catalog.is_loaded:
-        catalog.load(connection)
-    if (name := catalog.writer_in(statement)) and current_reads():
-        warn_once(
-            f"results that use the stored function {name!r} are not cached in transactions; if it "
-            "does not write, declare it with READS SQL DATA"
-        )
-    return name is not None
+class Statements(Transaction):
+    """The transaction of one connection, whose statements show whether it has written."""
+
+    # The name of the server's dialect, and anything that identifies the database.
+    vendor = ""
+    database: object = None
+    _unchecked: set[str] | None = None
+
+    def note(self, statement: object, *, is_lazy: bool = False) -> None:
+        """Precedes a statement. A lazy one has a server-side cursor, and runs later."""
+        load = current_load.get()
+        if self.has_written or not isinstance(statement, str):
+            return self.use(writes=True)
+        kind = (memoised_kind_of if len(statement) <= MEMO_LENGTH_MAX else kind_of)(statement)
+        if kind is Kind.WRITE:
+            return self.use(writes=True)
+        if kind is Kind.OTHER:
+            pass
+        elif self.vendor == "postgresql":
+            if kind is not Kind.QUERY:
+                # A load has read its own cursors when it ends.
+                is_pending = (is_lazy or kind is Kind.CURSOR) and not load
+                self.write() if is_pending else self.suspect(ABOUT_ROUTINE)
+            elif load and ((it := _catalog(self.database)).has_views or _is_old(it)):
+                # This query or an earlier one may have written through a view.
+                self.suspect(ABOUT_VIEW)
+        elif self.vendor in ("mariadb", "mysql"):
+            self._check_in_mysql(statement)
+        if load or self.doubt:
+            self.use()
+
+    def prepare(self, statement: object) -> None:
+        """Precedes a statement of a load, in any mode, and keeps MySQL's catalog up to date.
+
+        At another time, the rows of an earlier query could still occupy the connection.
+        """
+        if self.vendor not in ("mariadb", "mysql") or not _is_old(it := _catalog(self.database)):
+            return
+        # Reading it would change the result of a statement such as `SELECT FOUND_ROWS()`.
+        if isinstance(statement, str) and ("from" in statement.lower() or routines_in(statement)):
+            it.functions = frozenset(plain_name(row[0]) for row in self.query(_WRITING_FUNCTIONS))
+            views = self.query(_VIEWS) if it.functions else []
+            it.views = tuple((name.lower(), text) for name, text in views)
+            it.expires_at = monotonic() + CATALOG_AGE_MAX_S
+
+    def ask(self) -> bool | None:
+        if getattr(self.driver_info(), "transaction_status", _IN_TRANSACTION) != _IN_TRANSACTION:
+            return None
+        is_old = _is_old(catalog := _catalog(self.database))
+        try:
+            [row] = self.query(f"{_HAS_WRITTEN}, {_HAS_VIEWS}" if is_old else _HAS_WRITTEN)
+        except Exception as error:
+            if getattr(error.__cause__, "sqlstate", None) == _ABORTED:
+                return None
+            # Concealing the error would let the application commit an aborted transaction.
+            raise
+        if is_old:
+            catalog.has_views, catalog.expires_at = bool(row[1]), monotonic() + CATALOG_AGE_MAX_S
+        return bool(row[0])
+
+    def driver_info(self) -> object:
+        """Returns the attribute `info` of the driver's connection, which Psycopg has."""
+        raise NotImplementedError
+
+    def query(self, statement: str) -> list[list[str]]:
+        """Calls `rows_of` with the driver's connection, and raises the ORM's exceptions."""
+        raise NotImplementedError
+
+    def _check_in_mysql(self, statement: str) -> None:
+        catalog, statements = _catalog(self.database), {statement}
+        if _is_old(catalog):
+            self._unchecked = self._unchecked or set()
+            self._unchecked.add(statement)
+        elif self._unchecked:
+            statements, self._unchecked = statements | self._unchecked, None
+        names = map(catalog.writer_in, statements) if catalog.functions else ()
+        if (name := next(filter(None, names), None)) and current_load.get():
+            warn_once(
+                f"results that use the stored function {name!r} are not cached in transactions; if "
+                "it does not write, declare it with READS SQL DATA"
+            )
+        if name or len(self._unchecked or ()) > _UNCHECKED_MAX:
+            self.write()
 
 
-def has_written_in_postgres(statement: str, connection: Any, *, is_lazy: bool) -> bool:
-    """Call it after the query. A lazy one has a server-side cursor, and has not run yet."""
-    reads = current_reads()
-    if routines_in(statement):
-        # The next load's probe covers a cursor of this load.
-        if not reads and (is_lazy or statement.lstrip()[:7].lower() == "declare"):
-            return True
-    elif reads and reads.probed != id(connection) and _QUERY.search(statement):
-        # An earlier query may have written through a view, so each load asks once.
-        reads.probed = id(connection)
-    else:
-        return False
-    return bool(_query(connection, _HAS_WRITTEN))
-
-
-@functools.lru_cache(_CATALOGS_MAX)
-def _catalog(_database: object, _period: float) -> _Catalog:
-    return _Catalog()
-
-
-def _query(connection: Any, statement: str) -> list[list[str]]:
+def rows_of(connection: Any, statement: str) -> list[list[str]]:
+    """Runs a query on a driver's connection. False and NULL give an empty string."""
     with contextlib.closing(connection.cursor()) as cursor:
         cursor.execute(statement)
         rows = (it.values() if isinstance(it, dict) else it for it in cursor.fetchall())
         return [[str(value or "") for value in row] for row in rows]
+
+
+@functools.lru_cache(_CATALOGS_MAX)
+def _catalog(_database: object) -> _Catalog:
+    return _Catalog()
+
+
+def _is_old(catalog: _Catalog) -> bool:
+    return monotonic() >= catalog.expires_at

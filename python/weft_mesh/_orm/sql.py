@@ -1,5 +1,7 @@
 """Recognises the SQL statements that only read. Any other counts as a write."""
 
+import enum
+import functools
 import re
 
 # Strings, quoted names and comments.
@@ -22,12 +24,40 @@ _BUILT_IN = frozenset(
     distinct else except exists extract filter floor from greatest group group_concat having if
     ifnull ilike in index intersect join json_agg json_extract json_unquote jsonb_agg lateral least
     left length like lower match against max min not now nullif numeric on or over rank replace
-    right round row row_number select string_agg substr substring sum then trim union unnest upper
-    using values varchar when where
+    right round row row_number select statement_timestamp string_agg substr substring sum then trim
+    union unnest upper using values varchar when where
     found_rows last_insert_id row_count""".split()  # noqa: SIM905
 )
 # A name before a parenthesis, in reversed text. A search forwards would have to try every word.
 _CALL_REVERSED = re.compile(r'\(\s*([\w.$"`]+)')
+# A probe after another statement could precede `SET TRANSACTION`, which would then fail.
+_QUERY = re.compile(r"\b(?:select|fetch|table)\b", re.IGNORECASE)
+# These limit the remembered statements to 4 MB.
+MEMO_LENGTH_MAX = 4_096
+_MEMO_MAX = 1_024
+
+
+class Kind(enum.Enum):
+    """What a statement may do."""
+
+    OTHER = enum.auto()
+    QUERY = enum.auto()
+    # A query that calls an unknown function, and the declaration of a cursor for one.
+    ROUTINE = enum.auto()
+    CURSOR = enum.auto()
+    WRITE = enum.auto()
+
+
+def kind_of(statement: str) -> Kind:
+    """Classifies a statement."""
+    if may_write(statement):
+        return Kind.WRITE
+    if routines_in(statement):
+        return Kind.CURSOR if statement.lstrip()[:7].lower() == "declare" else Kind.ROUTINE
+    return Kind.QUERY if _QUERY.search(statement) else Kind.OTHER
+
+
+memoised_kind_of = functools.lru_cache(_MEMO_MAX)(kind_of)
 
 
 def may_write(statement: object) -> bool:

@@ -2,36 +2,36 @@
 
 A thread or task can have several sessions, and keep them for long. One that has only read therefore
 affects just the loads that use it: by a statement, through its identity map or objects, or by
-having it in their arguments or variables. `Reads.add_nearby` covers loads that use none of these.
+having it in their arguments or variables. `Reads.finish` covers loads that use none of these.
 """
 
 from __future__ import annotations
 
+import contextlib
+import re
 import sys
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, RootTransaction, event
 from sqlalchemy.exc import IntegrityError
-from sqlalchemy.pool import _ConnectionFairy
 from sqlalchemy.util import concurrency
 
 from .. import _peer
 from .._native import Peer
 from .._snapshots import Snapshot
-from .._transactions import Transaction, argument_hooks, nearby_hooks
-from .drivers import report
-from .routines import has_written_in_postgres, may_write_in_mysql
-from .sql import may_write
-from .wrapping import around
+from .._transactions import Transaction, argument_hooks, current_load, nearby_hooks
+from . import wrapping
+from .routines import Statements, rows_of
+from .wrapping import Method, around, expect
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session
 
-# The attribute in which a connection or session has its `_State`.
-_STATE = "_weft_mesh_state"
+# The attribute in which a connection or session has its latest transaction.
+STATE = "_weft_mesh_state"
 # The sessions and connections that a context remembers. A request rarely has more than two.
 _RECENT_MAX = 4
 # Stands for the transactions of unknown age that have read the objects which a session adopts.
@@ -39,19 +39,60 @@ _FOREIGN = Transaction(Snapshot(is_late=True))
 _FOREIGN.has_connection = False
 
 _recent: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("weft_mesh_sessions", default=())
+is_adopting_current_rows = ContextVar("weft_mesh_adoption", default=False)
+# It is safe to take a connection for one that has transactions.
+_is_autocommit: Callable[[Connection], bool] = getattr(
+    Connection, "_is_autocommit_isolation", lambda _: False
+)
+expect(hasattr(Connection, "_handle_dbapi_exception"), "Connection._handle_dbapi_exception")
 
 
-class _State:
-    """The transaction of a connection or session, and the sessions or connections that share it."""
+class OfConnection(Statements):
+    """The transaction of a connection, or its next one."""
 
-    def __init__(
-        self, snapshot: Snapshot | None, foreign_tables: frozenset[str] = frozenset()
-    ) -> None:
-        self.transaction = Transaction(snapshot)
-        self.partners: weakref.WeakSet[Any] = weakref.WeakSet()
-        self.transaction.has_connection = False
-        # The tables of the objects that a session has adopted from another.
-        self.foreign_tables = foreign_tables
+    # The sessions that share it.
+    sessions: tuple[weakref.ref[Session], ...] = ()
+
+    def __init__(self, connection: Connection, snapshot: Snapshot | None) -> None:
+        super().__init__(snapshot)
+        self.owner, dialect = weakref.ref(connection), connection.dialect
+        self.is_autocommit, self.database = _is_autocommit(connection), id(dialect)
+        # Redshift, for example, presents itself as PostgreSQL 8.
+        if dialect.name != "postgresql" or (dialect.server_version_info or ()) >= (10,):
+            self.vendor = dialect.name
+
+    def ask(self) -> bool | None:
+        if not (connection := self.owner()) or connection.closed or connection.invalidated:
+            return None
+        return None if connection.dialect.is_async and not _is_beneath_async() else super().ask()
+
+    async def settle_async(self) -> None:
+        if (connection := self.owner()) and connection.dialect.is_async:
+            await concurrency.greenlet_spawn(self.settle)
+        else:
+            self.settle()
+
+    def driver_info(self) -> object:
+        connection: Any = self.owner()
+        return getattr(connection.connection.driver_connection, "info", None)
+
+    def query(self, statement: str) -> list[list[str]]:
+        connection: Any = self.owner()
+        try:
+            return rows_of(connection.connection.dbapi_connection, statement)
+        except BaseException as error:
+            connection._handle_dbapi_exception(error, statement, None, None, None)
+            raise
+
+
+class OfSession(Transaction):
+    """The transaction of a session, or its next one."""
+
+    has_connection = False
+    # The transactions of its connections.
+    members: tuple[OfConnection, ...] = ()
+    # The tables of the objects that it has adopted from another session.
+    foreign_tables: frozenset[str] = frozenset()
 
 
 def unwrapped(value: Any) -> Any:
@@ -63,23 +104,28 @@ def unwrapped(value: Any) -> Any:
     return value
 
 
-def transaction_of(owner: Connection | Session) -> Transaction:
+def transaction_of(owner: Connection | Session) -> Any:
     """Returns the current transaction, or the next one if none has begun."""
-    return state_of(owner).transaction
+    if (last := vars(owner).get(STATE)) and last.is_open:
+        return last
+    # Anything that an unknown owner has done so far precedes these hooks.
+    snapshot = last.snapshot if last else Snapshot(is_late=True)
+    if isinstance(owner, Connection):
+        vars(owner)[STATE] = OfConnection(owner, snapshot)
+    else:
+        vars(owner)[STATE] = transaction = OfSession(snapshot)
+        transaction.foreign_tables = last.foreign_tables if last else frozenset()
+    return vars(owner)[STATE]
 
 
 def is_in_transaction(owner: Connection | Session) -> bool:
     """Returns whether the owner's changes need a commit."""
-    is_autocommit = isinstance(owner, Connection) and owner._is_autocommit_isolation()
-    return owner.in_transaction() and not is_autocommit
+    return owner.in_transaction() and not (isinstance(owner, Connection) and _is_autocommit(owner))
 
 
-def wait(peer: Peer | None) -> None:
+def wait(peer: Peer) -> None:
     """Waits for a delivery. Beneath an `AsyncSession`, this lets the event loop run."""
-    if not peer:
-        return
-    greenlet = sys.modules.get("greenlet")
-    if greenlet and type(greenlet.getcurrent()).__module__.startswith("sqlalchemy."):
+    if _is_beneath_async():
         # Version 2.1 has renamed the function.
         (getattr(concurrency, "await_", None) or concurrency.await_only)(
             _peer.hand_over_async(peer)
@@ -88,74 +134,64 @@ def wait(peer: Peer | None) -> None:
         _peer.hand_over(peer)
 
 
-def state_of(owner: Connection | Session) -> _State:
-    """Returns the state, and creates it if necessary."""
-    state: _State | None = vars(owner).get(_STATE)
-    if state is None:
-        # Anything that the owner has done so far precedes these hooks.
-        state = vars(owner)[_STATE] = _State(Snapshot(is_late=True))
-    return state
-
-
-def begin(owner: Connection | Session, snapshot: Snapshot | None) -> None:
-    """Starts a transaction, which takes over the invalidations that have preceded it."""
-    previous: _State | None = vars(owner).get(_STATE)
-    state = vars(owner)[_STATE] = _State(snapshot)
-    state.transaction.has_connection = isinstance(owner, Connection)
-    if previous and previous.transaction.snapshot is snapshot:
-        state.foreign_tables = previous.foreign_tables
-    if previous and previous.transaction.pending:
-        state.transaction.defer(previous.transaction.pending)
-        state.transaction.use(writes=not isinstance(owner, Connection))
-
-
-def end(owner: Connection | Session) -> None:
-    """Ends the transaction, and delivers its invalidations."""
-    transaction = transaction_of(owner)
-    vars(owner)[_STATE] = _State(transaction.snapshot, state_of(owner).foreign_tables)
-    wait(transaction.end())
-
-
 def has_old_rows(session: Session) -> bool:
     """Returns whether a session keeps data between transactions."""
     return not session.expire_on_commit and len(session.identity_map) > 0
 
 
-def remember(owner: Connection | Session) -> None:
+def remember(reference: weakref.ref[Any]) -> None:
     """Records that the caller has created or used a connection or session."""
-    if (reference := weakref.ref(owner)) not in (recent := _recent.get()):
-        _recent.set((*(it for it in recent if it()), reference)[-_RECENT_MAX:])
+    if reference not in (recent := _recent.get()):
+        _recent.set((*filter(weakref.ref.__call__, recent), reference)[-_RECENT_MAX:])
+
+
+def recent_sessions() -> list[Session]:
+    """Returns the sessions that the caller has recently created or used, newest last."""
+    owners = (reference() for reference in _recent.get())
+    return [it for it in owners if it is not None and not isinstance(it, Connection)]
+
+
+@contextlib.contextmanager
+def adopting_current_rows() -> Iterator[None]:
+    """Lets a session adopt objects that a cache has just returned, whose age is thus known."""
+    token = is_adopting_current_rows.set(True)
+    try:
+        yield
+    finally:
+        is_adopting_current_rows.reset(token)
 
 
 def use_session(session: Session, tables: str = "") -> None:
     """Records that the caller reads through a session, from the tables that a text mentions."""
-    remember(session)
-    if transaction := _active(session):
+    remember(weakref.ref(session))
+    for transaction in (transactions := _active(session)):
         transaction.use()
-        if any(name in tables for name in state_of(session).foreign_tables):
+    for name in transaction_of(session).foreign_tables if transactions else ():
+        if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", tables, re.IGNORECASE):
             _FOREIGN.use()
 
 
-def _active(owner: Connection | Session) -> Transaction | None:
-    """Returns the transaction whose data the owner has, after checking it for writes."""
-    state = state_of(owner)
-    has_written = state.transaction.has_written
+def _active(owner: Connection | Session) -> list[Transaction]:
+    """Returns the transactions whose data the owner has, and applies their writes to the caller."""
     if isinstance(owner, Connection):
-        if not is_in_transaction(owner):
-            return None
+        found = [transaction_of(owner)] if is_in_transaction(owner) else []
     elif owner.in_transaction():
+        own = transaction_of(owner)
         # Queries return objects with the changes that have not been flushed yet.
-        has_written = has_written or not owner._is_clean()
-    elif not has_old_rows(owner):
-        return None
-    if has_written:
-        state.transaction.write()
-    return state.transaction
+        if own.has_written or owner.identity_map.check_modified() or owner.new or owner.deleted:
+            own.write()
+        found = [own, *(it for it in own.members if not it.is_autocommit)]
+    else:
+        found = [transaction_of(owner)] if has_old_rows(owner) else []
+    for transaction in found:
+        if transaction.may_have_written():
+            transaction.enter()
+    return found
 
 
 def _nearby() -> list[Transaction]:
     owners = (it for reference in _recent.get() if (it := reference()) is not None)
-    return list(filter(None, map(_active, owners)))
+    return [transaction for owner in owners for transaction in _active(owner)]
 
 
 def _use_argument(argument: object) -> None:
@@ -164,95 +200,85 @@ def _use_argument(argument: object) -> None:
         transaction_of(connection).use()
 
 
-argument_hooks.append(_use_argument)
-nearby_hooks.append(_nearby)
+def _is_beneath_async() -> bool:
+    greenlet = sys.modules.get("greenlet")
+    return bool(greenlet and type(greenlet.getcurrent()).__module__.startswith("sqlalchemy."))
 
 
-@event.listens_for(Engine, "begin")
-def _begin_connection(connection: Connection) -> None:
-    begin(connection, Snapshot())
+def _execute(_cursor: object, statement: str, *rest: Any) -> None:
+    if (context := rest[-1]) is None:
+        return
+    connection, load = context.root_connection, current_load.get()
+    transaction = connection.__dict__.get(STATE)
+    if not (transaction and transaction.is_open):
+        # The dialect is examining a new connection, unless this one is older than the hooks.
+        if not connection.in_transaction():
+            return
+        transaction = transaction_of(connection)
+    if load:
+        load.is_dependent = True
+        transaction.prepare(statement)
+    if not transaction.is_autocommit:
+        transaction.note(statement, is_lazy=getattr(context, "_is_server_side", True))
+    for reference in transaction.sessions or (transaction.owner,):
+        if load and transaction.sessions and (session := reference()):
+            use_session(session, statement)
+        elif reference not in _recent.get():
+            remember(reference)
 
 
-@event.listens_for(Engine, "before_cursor_execute")
-def _execute(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
-    state = state_of(connection)
-    if is_in_transaction(connection):
-        writes = state.transaction.has_written or may_write(statement)
-        if not writes and connection.dialect.name in ("mariadb", "mysql"):
-            writes = _ask(may_write_in_mysql, statement, connection, database=connection.engine.url)
-        state.transaction.use(writes=writes)
-    if not state.partners:
-        remember(connection)
-    _use_partners(state, statement)
+if wrapping.is_enabled:
+    argument_hooks.append(_use_argument)
+    nearby_hooks.append(_nearby)
+    # These are events of the dialect. One of a connection would make it dispatch all the others.
+    for _name in ("do_execute", "do_executemany", "do_execute_no_params"):
+        event.listen(Engine, _name, _execute)
 
 
-@event.listens_for(Engine, "after_cursor_execute")
-def _check_routines(
-    connection: Connection,
-    _cursor: object,
-    statement: str,
-    _values: object,
-    context: object,
-    *_: object,
-) -> None:
-    state, dialect = state_of(connection), connection.dialect
-    # Redshift, for example, presents itself as PostgreSQL 8.
-    is_postgres = dialect.name == "postgresql" and (dialect.server_version_info or ()) >= (10,)
-    if is_postgres and not state.transaction.has_written and is_in_transaction(connection):
-        is_lazy = getattr(context, "_is_server_side", False)
-        if _ask(has_written_in_postgres, statement, connection, is_lazy=is_lazy):
-            state.transaction.write()
-            _use_partners(state, statement)
+@around(RootTransaction, "__init__")
+def _(original: Method) -> Method:
+    def begin(root: RootTransaction, connection: Connection) -> None:
+        last = connection.__dict__.get(STATE)
+        transaction = connection.__dict__[STATE] = OfConnection(connection, Snapshot())
+        if last and last.is_open:
+            transaction.defer(last.pending)
+            last.is_open = False
+        original(root, connection)
 
-
-def _ask(check: Callable[..., bool], statement: str, connection: Connection, **more: Any) -> bool:
-    """Runs a check on the driver's connection. SQLAlchemy handles a failure as the statement's."""
-    try:
-        return check(statement, connection.connection.dbapi_connection, **more)
-    except BaseException as error:  # noqa: BLE001 - the handler always raises
-        connection._handle_dbapi_exception(error, statement, None, None, None)
-
-
-def _use_partners(state: _State, statement: str) -> None:
-    for session in state.partners:
-        if state.transaction.has_written:
-            transaction_of(session).write()
-        use_session(session, statement)
-
-
-@around(_ConnectionFairy, "cursor")
-def _open_cursor(original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    # The frame in between is that of `around`.
-    caller = sys._getframe(1).f_back
-    if caller and "sqlalchemy" not in str(caller.f_globals.get("__name__")).split("."):
-        report("the statements of a driver's own cursor are hidden from SQLAlchemy")
-    return original(*args, **kwargs)
+    return begin
 
 
 # The events of connections precede the commit, so they cannot invalidate after it.
 @around(RootTransaction, "commit")
-def _commit(original: Callable[..., None], root: RootTransaction) -> None:
-    if not root.is_active:
-        return original(root)
-    state = state_of(root.connection)
-    for session in map(state_of, state.partners):
-        state.transaction.defer(session.transaction.pending)
-        # A session that has several databases needs its changes after each commit.
-        if len(session.partners) == 1:
-            session.transaction.pending.clear()
-    try:
-        with state.transaction.committing(wait, IntegrityError):
-            original(root)
-    finally:
+def _(original: Method) -> Method:
+    def commit(root: RootTransaction) -> None:
         if not root.is_active:
-            end(root.connection)
+            original(root)
+            return
+        transaction = transaction_of(root.connection)
+        for reference in transaction.sessions:
+            if (session := reference()) and (own := transaction_of(session)).pending:
+                transaction.defer(own.pending)
+                # A session that has several databases needs its changes after each commit.
+                if len(own.members) == 1:
+                    own.pending.clear()
+        try:
+            transaction.commit(lambda: original(root), wait, IntegrityError)
+        finally:
+            if not root.is_active and (peer := transaction.end()):
+                wait(peer)
+
+    return commit
 
 
 @around(RootTransaction, "rollback", "close")
-def _rollback(original: Callable[..., None], root: RootTransaction) -> None:
-    was_active = root.is_active
-    try:
-        original(root)
-    finally:
-        if was_active:
-            end(root.connection)
+def _(original: Method) -> Method:
+    def roll_back(root: RootTransaction) -> None:
+        transaction = root.connection.__dict__.get(STATE) if root.is_active else None
+        try:
+            original(root)
+        finally:
+            if transaction and (peer := transaction.end()):
+                wait(peer)
+
+    return roll_back

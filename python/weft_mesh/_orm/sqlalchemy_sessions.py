@@ -1,31 +1,34 @@
 """The hooks of SQLAlchemy's sessions, which are separate because importing the ORM is costly."""
 
-from collections.abc import Callable
+import weakref
 from typing import Any
 
 from sqlalchemy import Connection, event
 from sqlalchemy.orm import (
-    InstanceState,
     InstrumentedAttribute,
     Session,
     SessionTransaction,
+    attributes,
     object_session,
 )
+from sqlalchemy.orm.identity import IdentityMap
 
+from .._reads import load_hooks, running
 from .._snapshots import Snapshot
-from .._transactions import argument_hooks, current_reads
+from .._transactions import argument_hooks, current_load
+from . import wrapping
 from .sqlalchemy import (
-    begin,
-    end,
+    STATE,
+    OfSession,
     has_old_rows,
-    is_in_transaction,
+    is_adopting_current_rows,
     remember,
-    state_of,
     transaction_of,
     unwrapped,
     use_session,
+    wait,
 )
-from .wrapping import around
+from .wrapping import Method, around, expect
 
 # The combinations of session and class that a load remembers having checked.
 _KINDS_MAX = 8
@@ -33,89 +36,135 @@ _KINDS_MAX = 8
 _ROW_STATE = "_sa_instance_state"
 
 
-# The transaction may begin in a child task or thread, whose context its parent does not see.
-@around(Session, "__init__")
-def _create(original: Callable[..., None], session: Session, /, *args: Any, **kwargs: Any) -> None:
-    original(session, *args, **kwargs)
-    remember(session)
+def _begin(session: Session, begun: SessionTransaction) -> None:
+    if begun.parent is not None:
+        return
+    last = session.__dict__.get(STATE)
+    if not session.expire_on_commit and has_old_rows(session):
+        last = transaction_of(session)
+        transaction = OfSession(last.snapshot)
+        transaction.foreign_tables = last.foreign_tables
+    else:
+        transaction = OfSession(Snapshot())
+    session.__dict__[STATE] = transaction
+    if last and last.is_open:
+        transaction.defer(last.pending)
+        last.is_open = False
+    # The change of an object can be what begins the transaction.
+    if transaction.pending or session.identity_map.check_modified():
+        transaction.use(writes=True)
 
 
-@event.listens_for(Session, "detached_to_persistent")
-def _adopt(session: Session, row: object) -> None:
-    state_of(session).foreign_tables |= set(_tables_of(row))
-
-
-@event.listens_for(Session, "after_transaction_create")
-def _begin_session(session: Session, transaction: SessionTransaction) -> None:
-    if transaction.parent is None:
-        begin(session, transaction_of(session).snapshot if has_old_rows(session) else Snapshot())
-
-
-@event.listens_for(Session, "after_begin")
-def _link(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
-    state_of(session).partners.add(connection)
-    state_of(connection).partners.add(session)
-    # The session's objects can outlast a transaction that began before the session's own.
+def _link(session: Session, _begun: SessionTransaction, connection: Connection) -> None:
     own, joined = transaction_of(session), transaction_of(connection)
-    own.has_connection = True
-    if joined.number < own.number and is_in_transaction(connection):
+    if joined not in own.members:
+        own.members, own.has_connection = (*own.members, joined), True
+        joined.sessions += (weakref.ref(session),)
+    # The session's objects can outlast a transaction that began before the session's own.
+    if joined.number < own.number and not joined.is_autocommit:
         own.snapshot, own.number = joined.snapshot, joined.number
 
 
-@event.listens_for(Session, "after_transaction_end")
-def _end_session(session: Session, transaction: SessionTransaction) -> None:
-    if transaction.parent is None:
-        state = state_of(session)
-        for connection in state.partners:
-            state_of(connection).partners.discard(session)
-            # The session has joined a transaction that the application commits later.
-            if is_in_transaction(connection):
-                transaction_of(connection).defer(state.transaction.pending)
-        end(session)
+def _end(session: Session, ended: SessionTransaction) -> None:
+    if ended.parent is not None:
+        return
+    own = transaction_of(session)
+    for joined in own.members:
+        # The session has joined a transaction that the application commits later.
+        if joined.is_open:
+            joined.sessions = tuple(it for it in joined.sessions if it() is not session)
+            joined.defer(own.pending)
+    if peer := own.end():
+        wait(peer)
 
 
-# These three see a change before its flush, which a hit would skip.
-@event.listens_for(Session, "transient_to_pending")
-def _add(session: Session, _row: object) -> None:
-    use_session(session)
-
-
-@around(Session, "_delete_impl")
-def _delete(original: Callable[..., None], session: Session, /, *args: Any, **kwargs: Any) -> None:
-    original(session, *args, **kwargs)
-    use_session(session)
-
-
-@around(InstanceState, "_modified_event")
-def _modify(original: Callable[..., None], state: Any, /, *args: Any, **kwargs: Any) -> None:
-    was_modified = state.modified
-    original(state, *args, **kwargs)
-    if not was_modified and (session := state.session):
+def _adopt(session: Session, row: object) -> None:
+    if not is_adopting_current_rows.get():
+        transaction_of(session).foreign_tables |= set(_tables_of(row))
+    if session.identity_map.check_modified():
         use_session(session)
+
+
+# The transaction may begin in a child task or thread, whose context its parent does not see.
+@around(Session, "__init__")
+def _(original: Method) -> Method:
+    def create(session: Session, /, *args: Any, **kwargs: Any) -> None:
+        original(session, *args, **kwargs)
+        remember(weakref.ref(session))
+
+    return create
 
 
 # `Session.get` and many-to-one relationships can return an object without any event.
 @around(Session, "_identity_lookup")
-def _look_up(original: Callable[..., Any], session: Session, /, *args: Any, **kwargs: Any) -> Any:
-    if (found := original(session, *args, **kwargs)) is not None:
-        use_session(session, " ".join(_tables_of(found)))
-    return found
+def _(original: Method) -> Method:
+    def look_up(session: Session, /, *args: Any, **kwargs: Any) -> Any:
+        if (found := original(session, *args, **kwargs)) is not None:
+            if current_load.get():
+                use_session(session, " ".join(_tables_of(found)))
+            else:
+                remember(weakref.ref(session))
+        return found
+
+    return look_up
 
 
-_get_attribute: Callable[..., Any] = InstrumentedAttribute.__get__
+def _change(session: Session, _row: object = None) -> None:
+    """Follows a change that is not flushed yet, and that a hit would skip."""
+    if session.in_transaction():
+        transaction_of(session).use(writes=True)
 
 
-# A load can reach an object by any route. `around` would add a second call to every read.
-def _read(attribute: Any, row: object, owner: type | None = None) -> Any:
-    if (reads := current_reads()) and (state := getattr(row, _ROW_STATE, None)):
-        kind = (state.session_id, owner, state.modified)
-        if kind not in reads.rows and (session := state.session):
-            reads.rows = (kind, *reads.rows[: _KINDS_MAX - 1])
-            use_session(session, " ".join(_tables_of(row)))
-    return _get_attribute(attribute, row, owner)
+@around(Session, "delete", *(["delete_all"] if hasattr(Session, "delete_all") else []))
+def _(original: Method) -> Method:
+    def delete(session: Session, /, *args: Any, **kwargs: Any) -> None:
+        original(session, *args, **kwargs)
+        _change(session)
+
+    return delete
 
 
-InstrumentedAttribute.__get__ = _read  # type: ignore[assignment, method-assign]
+class _Modified(set[Any]):
+    """The changed objects of a session. Unlike an event, this sees only each one's first change."""
+
+    def add(self, state: Any) -> None:
+        is_first = not self
+        set.add(self, state)
+        if is_first and (session := state.session):
+            _change(session)
+
+
+@around(IdentityMap, "__init__")
+def _(original: Method) -> Method:
+    def create(rows: IdentityMap) -> None:
+        original(rows)
+        rows._modified = _Modified()
+
+    return create
+
+
+def _read(row: Any) -> Any:
+    """Sees each read of an attribute while a load runs, which can reach an object by any route."""
+    if (load := current_load.get()) and (state := getattr(row, _ROW_STATE, None)):
+        kind = (state.session_id, type(row), state.modified)
+        if kind not in load.rows:
+            load.rows, load.is_dependent = (kind, *load.rows[: _KINDS_MAX - 1]), True
+            if session := state.session:
+                use_session(session, " ".join(_tables_of(row)))
+    return _getters[False](row)
+
+
+# The function with which an attribute gets its object's values, by whether any load is running.
+_getters: list[Any] = [getattr(attributes, "instance_dict", None), _read]
+_NO_LOADS = frozenset[int]()
+
+
+def _watch_reads() -> None:
+    # The extension `instrumentation` installs a function of its own.
+    if (current := vars(attributes)["instance_dict"]) is not _read:
+        _getters[False] = current
+    # Python does not switch threads within this statement, which has no call or branch.
+    attributes.instance_dict = _getters[running != _NO_LOADS]
 
 
 def _tables_of(row: object) -> list[str]:
@@ -130,4 +179,15 @@ def _use_argument(argument: object) -> None:
         use_session(session)
 
 
-argument_hooks.append(_use_argument)
+if wrapping.is_enabled:
+    argument_hooks.append(_use_argument)
+    event.listen(Session, "after_transaction_create", _begin)
+    event.listen(Session, "after_begin", _link)
+    event.listen(Session, "after_transaction_end", _end)
+    event.listen(Session, "detached_to_persistent", _adopt)
+    event.listen(Session, "transient_to_pending", _change)
+    _modified_names = IdentityMap.check_modified.__code__.co_names
+    expect("_modified" in _modified_names, "IdentityMap._modified")
+    _getter_names = InstrumentedAttribute.__get__.__code__.co_names
+    if expect("instance_dict" in _getter_names and _getters[False], "attributes.instance_dict"):
+        load_hooks.append(_watch_reads)

@@ -1,21 +1,42 @@
-"""Wraps the methods of another package's classes."""
+"""Installs hooks in another package, unless `WEFT_ORM_HOOKS` is off."""
 
 import functools
 from collections.abc import Callable
 from typing import Any
 
-Hook = Callable[..., Any]
+from .. import _peer, _settings
+
+Method = Callable[..., Any]
+
+is_enabled = _settings.switch("WEFT_ORM_HOOKS")
 
 
-def around(owner: type, *names: str) -> Callable[[Hook], Hook]:
-    """Makes each method call the decorated function, with the original as its first argument."""
+def around(owner: type, *names: str) -> Callable[[Callable[[Method], Method]], None]:
+    """Replaces each method with what the decorated function returns for it."""
 
-    def wrap(hook: Hook, original: Hook) -> Hook:
-        return functools.wraps(original)(lambda *args, **kwargs: hook(original, *args, **kwargs))
-
-    def install(hook: Hook) -> Hook:
+    def install(wrap: Callable[[Method], Method]) -> None:
         for name in names:
-            setattr(owner, name, wrap(hook, getattr(owner, name)))
-        return hook
+            if is_enabled and expect(hasattr(owner, name), f"{owner.__name__}.{name}"):
+                original = getattr(owner, name)
+                setattr(owner, name, functools.wraps(original)(wrap(original)))
 
     return install
+
+
+def expect(is_present: bool, name: str) -> bool:
+    """Turns caching off if the ORM lacks a part without which wrong values could be cached."""
+    if is_enabled and not is_present:
+        _peer.forbid_caching(
+            f"this version of the ORM has no `{name}`, so its transactions cannot be tracked and "
+            "nothing is cached; upgrade weft-mesh, or use an earlier version of the ORM"
+        )
+    return is_present
+
+
+def require_hooks() -> None:
+    """Raises an error for a call that would lose an invalidation without the hooks."""
+    if not is_enabled:
+        raise RuntimeError(
+            "`invalidate_on_commit` and a NearCache over a database need the ORM's hooks; unset "
+            "WEFT_ORM_HOOKS, or use a `changing` block or another store"
+        )

@@ -7,7 +7,6 @@ Two calls thus share a copy exactly if they share an entry in the store.
 
 import contextlib
 import functools
-import pickle
 from collections.abc import Callable, Iterable, Iterator, Set
 from typing import Any
 
@@ -22,12 +21,12 @@ from .._keys import KEY_BYTES_MAX
 from .._native import Reservation
 from .._orm.django import transaction_of
 from .._table import ANY_OWNER, Change, Table, warn_once
-from .._values import MISSING, encode
+from .._values import MISSING, Copies, encode
 from . import _config
 from ._commit import defer
 from ._shared import Shared, seconds_until
 
-# These are stored as they are. Any other value is stored as its pickle, which is the only `bytes`.
+# These are stored as they are. Each hit on another value gets a copy.
 _IMMUTABLE = frozenset({type(None), bool, int, float, str})
 # Keeps the lifetime of a copy without a deadline or TTL within the range of the clock.
 _LIFETIME_MAX_S = 365 * 86_400
@@ -224,8 +223,7 @@ class NearCache(BaseCache):
 
     def _copy(self, key: Any, version: int | None) -> Any:
         """Returns the value of the local copy, or MISSING."""
-        stored = self._lookup(self._locate(key, version)[2], ANY_OWNER, MISSING)
-        return pickle.loads(stored) if type(stored) is bytes else stored
+        return self._lookup(self._locate(key, version)[2], ANY_OWNER, MISSING)
 
     def _read_existing(self, key: Any, version: int) -> Any:
         """Reads for a write, which must not be based on a copy whose invalidation is in flight."""
@@ -269,7 +267,7 @@ class NearCache(BaseCache):
         if seconds_until(deadline) <= 0:
             return
         try:
-            stored = encode(slot, value, copies=type(value) not in _IMMUTABLE)
+            stored = encode(slot, value, copy=type(value) not in _IMMUTABLE)
         except TypeError:
             # The store's serializer may support values that pickle does not.
             stored = MISSING
@@ -278,7 +276,9 @@ class NearCache(BaseCache):
         limit = self._table.options.ttl or _LIFETIME_MAX_S
         # Read again, because pickling a large value takes time.
         if (seconds := min(seconds_until(deadline), limit)) > 0:
-            reservation.fill(stored, ANY_OWNER, [], seconds)
+            kind = (isinstance(stored, Copies), False, False)
+            if reservation.fill(stored, ANY_OWNER, [], seconds, kind):
+                self._table.counts.add("fills")
 
     def _connection(self, *, for_write: bool) -> BaseDatabaseWrapper | None:
         """Returns the store's connection, if the store is a table."""

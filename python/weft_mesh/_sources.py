@@ -1,0 +1,122 @@
+"""Finds the sessions, connections and rows that a loader may use. This runs only in a miss."""
+
+import contextlib
+import functools
+import types
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from . import _keys, _native, _references, _transactions
+
+# Whether a connection is in a transaction, by the package of its class.
+_PROBES: dict[str, Callable[[Any], object]] = {
+    "aiosqlite": lambda it: it.in_transaction,
+    "asyncpg": lambda it: it.is_in_transaction(),
+    "psycopg": lambda it: it.info.transaction_status,
+    "psycopg2": lambda it: it.info.transaction_status,
+    # It does not record the status after a query that returns rows.
+    "pymysql": lambda it: (
+        it.server_status & 1 or (it._result.field_count and not it.get_autocommit())
+    ),
+    "sqlite3": lambda it: it.in_transaction,
+}
+_CLASS_ENDINGS = (
+    *("Connection", "ConnectionHandler", "ConnectionProxy", "Cursor", "CursorWrapper"),
+    *("DatabaseWrapper", "Session", "connection", "cursor", "session"),
+)
+_CODE = (types.FunctionType, types.BuiltinFunctionType, types.ModuleType, type, _native.Function)
+# A loader in which this many searches have found nothing is searched only at the interval.
+_FIRST_SEARCHES = 8
+_SEARCH_INTERVAL_S = 1.0
+_MEMO_MAX = 4_096
+
+
+class _Searches:
+    """The outcome of the searches in one loader's code."""
+
+    count, next_at, has_found = 0, 0.0, False
+
+
+def captured(loader: Any) -> list[object]:
+    """Returns the values that are bound to a loader, and so stand for its arguments."""
+    if isinstance(loader, functools.partial):
+        return [*captured(loader.func), *loader.args, *loader.keywords.values()]
+    if type(loader) is types.FunctionType:
+        return list(_references.bound_to(loader))
+    return [getattr(loader, "__self__", loader)]
+
+
+def are_in_key(values: Iterable[object], key: str) -> bool:
+    """Returns whether each of a loader's values is code, or has its text in the key."""
+    try:
+        data = (it for it in values if not issubclass(type(it), _CODE))
+        return all(_keys.has_key_type(it) and _keys.describe("key", it)[0] in key for it in data)
+    except (TypeError, ValueError):
+        return False
+
+
+def inputs(
+    producer: object, loader: object, arguments: Iterable[object]
+) -> tuple[list[object], bool]:
+    """Returns a load's arguments and the database objects that it reaches, and if it has any."""
+    found, now = [*map(_sample, arguments)], _native.monotonic()
+    function = _function_of(loader)
+    searches = _searches(id(producer), id(getattr(function, "__code__", type(function))))
+    if searches.has_found or searches.count < _FIRST_SEARCHES or now >= searches.next_at:
+        searches.count, searches.next_at = searches.count + 1, now + _SEARCH_INTERVAL_S
+        for value in map(_sample, _references.reachable(loader)):
+            if _is_row(value) or _package_of(type(value)):
+                found.append(value)
+                searches.has_found = True
+    return found, searches.has_found
+
+
+def report_transactions(loader: object, arguments: Iterable[object]) -> None:
+    """Warns of a driver's connection whose transaction nothing tracks."""
+    for value in arguments:
+        if probe := _PROBES.get(package := _package_of(type(value))):
+            # The connection may be closed, or belong to another thread.
+            with contextlib.suppress(Exception):
+                if probe(getattr(value, "connection", value)):
+                    name = getattr(_function_of(loader), "__qualname__", "a loader")
+                    _transactions.report(f"{name} uses a {package} connection in a transaction")
+
+
+def _function_of(loader: object) -> object:
+    return loader.func if isinstance(loader, functools.partial) else loader
+
+
+@functools.lru_cache(_MEMO_MAX)
+def _searches(_producer: int, _code: int) -> _Searches:
+    return _Searches()
+
+
+def _sample(value: Any) -> object:
+    """Returns the first ORM object of a collection that begins with one, or else the value."""
+    first = value
+    # A query can return a list of tuples.
+    for _ in range(2):
+        if vars(kind := type(first)).get("__module__") == "sqlalchemy.engine.row":
+            first = next(iter(first), None)
+        elif base := next((it for it in kind.__mro__ if it in (dict, list, set, tuple)), None):
+            # Another thread may be changing it.
+            with contextlib.suppress(RuntimeError):
+                items = dict.values(first) if base is dict else vars(base)["__iter__"](first)
+                first = next(iter(items), None)
+        else:
+            break
+    return first if _is_row(first) else value
+
+
+def _is_row(value: object) -> bool:
+    return "__mapper__" in vars(kind := type(value)) or "_meta" in vars(kind)
+
+
+def _package_of(kind: type) -> str:
+    """Returns the package of a connection, cursor or session, or else an empty string."""
+    for base in kind.__mro__:
+        if base.__name__.endswith(_CLASS_ENDINGS):
+            package = str(base.__module__).partition(".")[0]
+            if package in _PROBES or package in ("django", "sqlalchemy"):
+                return package
+    return ""
