@@ -216,7 +216,7 @@ impl Store {
         hits: &Hits,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
         let Some((object, kind)) = self.find(py, key, owner)? else { return Ok(None) };
-        if has_writers() && self.is_bypassed(py, kind, call)? {
+        if WRITERS.load(Relaxed) > 0 && self.is_bypassed(py, kind, call)? {
             callback::release(object);
             return Ok(None);
         }
@@ -332,11 +332,6 @@ impl Hits {
     fn add(&self, count: u64) {
         self.0.store(self.count().wrapping_add(count), Relaxed);
     }
-}
-
-#[pyfunction]
-pub(crate) fn has_writers() -> bool {
-    WRITERS.load(Relaxed) > 0
 }
 
 #[pyfunction]

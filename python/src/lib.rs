@@ -44,7 +44,6 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<cache::Reservations>()?;
     module.add_class::<cache::Writer>()?;
     module.add_class::<cache::Hits>()?;
-    module.add_function(wrap_pyfunction!(cache::has_writers, module)?)?;
     module.add_function(wrap_pyfunction!(cache::dependent_hits, module)?)?;
     module.add_class::<function::Function>()?;
     module.add_class::<key::Template>()?;

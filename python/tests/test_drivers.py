@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import contextvars
 import functools
-import importlib
 import sqlite3
 import sys
 import threading
@@ -123,18 +122,7 @@ def test_search_ignores_unused_connections_and_runs_no_code(cache, db, caplog):
     request = SimpleNamespace(db=db, user=SimpleLazyObject(lambda: evaluated.append(1)), path="/")
     request.parent = request
     db.execute("BEGIN")
-    assert cache.get_or_load(1, lambda: request.parent.path or request.user.DB) == "/"
-    assert db not in _references.reachable(lambda: request.parent.path or request.user.DB)
+    assert cache.get_or_load(1, lambda: request.parent.path or request.user.name) == "/"
+    found = _references.reachable(lambda: request.parent.path or request.user.name)
+    assert id(db) not in map(id, found)
     assert (caplog.text, evaluated) == ("", [])
-
-
-@pytest.mark.parametrize("is_installed", [False, True])
-def test_search_skips_a_library_outside_site_packages(is_installed, tmp_path, monkeypatch):
-    name = f"vendored_{is_installed}"
-    (tmp_path / name).mkdir()
-    (tmp_path / name / "__init__.py").write_text("INNER = object()\ndef query(): return INNER\n")
-    if is_installed:
-        (tmp_path / f"{name}-1.0.dist-info").mkdir()
-    monkeypatch.syspath_prepend(tmp_path)
-    library = importlib.import_module(name)
-    assert (library.INNER in _references.reachable(lambda: library.query)) != is_installed

@@ -30,7 +30,7 @@ def test_released_items_keep_their_signatures(release: str) -> None:
         for path, item in map(json.loads, lines)
         for change in breaking_changes(item, current.get(path))
     ]
-    # The default copies the objects that callers would corrupt. An explicit False still shares them.
+    # The default copies models and responses. An explicit False still shares them.
     assert changes == ["weft_mesh.Cache.__init__: the default of copy is no longer False"]
 
 

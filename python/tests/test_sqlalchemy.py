@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import functools
 import gc
 import os
 import signal
@@ -11,7 +12,7 @@ from types import SimpleNamespace
 from unittest.mock import NonCallableMock
 
 import pytest
-from sqlalchemy import create_engine, event, select, update
+from sqlalchemy import create_engine, event, select, text, update
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session
@@ -205,6 +206,52 @@ def test_row_from_an_earlier_session_is_not_stored(cache, engine, other, how):
         assert cache.get_or_load(1, lambda: session.scalar(select(User)).name) == "old"
         cache.get_or_load("unrelated", lambda: session.scalar(select(7)))
     assert (cache.get(1), cache.get("unrelated")) == (None, 7)
+
+
+def test_row_from_an_earlier_session_does_not_affect_a_longer_name(cache, engine):
+    with Session(engine) as session:
+        held = session.get(User, 1)
+    with Session(engine) as session:
+        session.merge(held, load=False)
+        cache.get_or_load(1, lambda: session.scalar(text("SELECT 7 AS users_id")))
+    assert cache.get(1) == 7
+
+
+@pytest.mark.parametrize("kind", ["session", "global", "connection"])
+def test_transaction_from_before_the_join_keeps_its_results_to_itself(
+    cache, engine, name, other, kind
+):
+    weft.close()
+    with engine.connect() if kind == "connection" else Session(engine) as db:
+        read = cache.cached(key="own {n}")(lambda n: name(db, n))
+        read = read if kind == "global" else functools.partial(name, db)
+        db.scalar(select(User.id))
+        other(writes=True)
+        assert [read(2) for _ in range(100)] == ["same"] * 100
+        assert (cache.stats().misses, cache.stats().hits) == (1 + (kind == "global"), 99)
+        assert (read(1), cache.get(1), other()) == ("old", None, "new")
+        name.invalidate(2), cache.invalidate("own 2")
+        fills = cache.stats().fills
+        assert (read(2), cache.stats().fills) == ("same", fills)
+
+
+def test_session_from_before_the_hooks_bypasses_after_a_change(tmp_path, engine):
+    source = f"""
+        from sqlalchemy import create_engine
+        from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+        class Base(DeclarativeBase): pass
+        class User(Base):
+            __tablename__ = "users"
+            id: Mapped[int] = mapped_column(primary_key=True)
+            name: Mapped[str]
+        db = Session(create_engine({str(engine.url)!r}))
+        import weft_mesh as weft
+        name = weft.Cache("late").cached(lambda number: db.get(User, number).name)
+        assert weft.ready()
+    """
+    with worker(tmp_path, source) as script:
+        assert script("name(1), name(1), name.stats().hits") == ["old", "old", 1]
+        assert script("setattr(db.get(User, 1), 'name', 'new') or name(1)") == "new"
 
 
 def test_holder_of_the_last_connection_does_not_wait_for_a_load(cache, engine, name, monkeypatch):

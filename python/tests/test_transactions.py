@@ -91,13 +91,6 @@ def test_block_that_moves_between_contexts_is_reported(caplog):
     assert "async def" in caplog.text
 
 
-def test_transaction_that_bypasses_many_calls_is_reported(cache, caplog):
-    with cache.changing(0):
-        for _ in range(1_000):
-            cache.get_or_load(1, int)
-    assert "1000 calls have bypassed" in caplog.text
-
-
 def test_transaction_with_too_many_changes_empties_their_caches(cache, read, monkeypatch):
     monkeypatch.setattr(_transactions, "PENDING_MAX", 3)
     with cache.changing(0):
@@ -131,13 +124,6 @@ def test_snapshot_keeps_results_in_a_later_cache_or_peer_to_itself(cache, new_ca
         assert cache.get_or_load(1, lambda: "new") == "new"
 
     asyncio.run(main())
-
-
-def test_snapshot_that_keeps_many_results_from_being_stored_is_reported(cache, caplog):
-    with weft.snapshot():
-        cache.clear()
-        assert [cache.get_or_load(1, lambda n=n: n) for n in range(100)] == list(range(100))
-    assert "refused 100 results" in caplog.text
 
 
 @pytest.mark.parametrize("waits_in_snapshot", [False, True])

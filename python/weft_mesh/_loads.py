@@ -12,7 +12,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from . import _native, _orm, _peer, _reads, _sources, _transactions
+from . import _native, _orm, _peer, _reads, _references, _sources, _transactions
 from ._counts import Counts, Outcome, Reason
 from ._flights import Flight
 from ._keys import check_key
@@ -70,8 +70,6 @@ class Miss:
         """Returns the result of this caller's load, or of one that it can share."""
         with self._counting(loader):
             try:
-                for transaction in _transactions.in_doubt(self._inputs):
-                    transaction.settle()
                 while mine := self._new_flight():
                     with mine:
                         if (flight := self._board(mine, is_async=False)) is not mine:
@@ -80,7 +78,7 @@ class Miss:
                             if (found := self._prepare(mine)) is not MISSING:
                                 return found
                             value = loader()
-                            for transaction in mine.reads.in_doubt():
+                            for transaction in mine.reads.used():
                                 transaction.settle()
                             return self._fill(mine, value)
                     if (found := self._outcome(flight)) is not MISSING:
@@ -95,7 +93,7 @@ class Miss:
         """Like `load`. If the loading task is cancelled, the newest waiting one takes over."""
         with self._counting(loader):
             try:
-                for transaction in _transactions.in_doubt(self._inputs):
+                for transaction in _transactions.entered():
                     await transaction.settle_async()
                 while mine := self._new_flight():
                     with mine:
@@ -105,7 +103,7 @@ class Miss:
                             if (found := self._prepare(mine)) is not MISSING:
                                 return found
                             value = await loader()
-                            for transaction in mine.reads.in_doubt():
+                            for transaction in mine.reads.used():
                                 await transaction.settle_async()
                             return self._fill(mine, value)
                     if (found := self._outcome(flight)) is not MISSING:
@@ -121,7 +119,7 @@ class Miss:
         """Finds the load's sessions and connections, and counts the call when it ends."""
         _orm.install()
         call, self._is_keyed, self._is_independent = self._call, False, False
-        given = [*call.args, *call.kwargs.values()] if call else _sources.captured(loader)
+        given = [*call.args, *call.kwargs.values()] if call else [*_references.bound_to(loader)]
         _sources.report_transactions(loader, given)
         self._inputs = given
         if _orm.is_tracking():
@@ -146,7 +144,6 @@ class Miss:
         # A load can turn out to be independent of the caller's writes.
         elif _transactions.has_written(is_independent=self._is_keyed):
             self._verdict = ("bypasses", "transaction")
-            _transactions.count_bypass()
         else:
             reservation = self._table.store.reserve(self._key)
             reads = _reads.Reads(self._inputs, is_keyed=self._is_keyed)
@@ -212,7 +209,6 @@ class Miss:
         """Returns why the result was not stored, if it was not."""
         reads, stored, owner = flight.reads, flight.stored, self._owner
         if reads.has_written():
-            _transactions.count_bypass()
             return "transaction"
         if stored is MISSING or reads.is_stale:
             return "value" if stored is MISSING else "error"
@@ -223,8 +219,6 @@ class Miss:
         kind = (isinstance(stored, Copies), reads.is_independent, is_scoped)
         if reservation and reservation.fill(stored, owner, self._tags, self._producer.ttl, kind):
             return None
-        if reads.snapshot:
-            reads.snapshot.count_refusal(self._table)
         return "snapshot" if reads.snapshot else "invalidated"
 
     def _checked(self, value: object) -> object:

@@ -90,9 +90,9 @@ class Reads:
             self.scope = oldest
         return self.scope
 
-    def in_doubt(self) -> list[Transaction]:
-        """Returns those whose database must say if they have written, before a fill."""
-        return [it for it in self._transactions.copy() if it.doubt and self.is_dependent]
+    def used(self) -> list[Transaction]:
+        """Returns those whose doubts must be settled before a fill."""
+        return list(self._transactions) if self.is_dependent else []
 
     def finish(self, table: Table, *, is_complete: bool) -> None:
         """Follows the loader. `is_complete` says that the hooks have seen all its statements."""

@@ -5,10 +5,8 @@ from collections.abc import Mapping
 
 from . import _native
 from ._native import Peer, Reservation, Reservations, Store
-from ._table import Table, sequence, tables, warn_once
+from ._table import Table, sequence, tables
 
-# A snapshot that has kept this many results from being stored is reported.
-_REFUSALS_MAX = 100
 # A session that has been reading for longer counts as forgotten. See `Reads.finish`.
 NEARBY_AGE_MAX_S = 60.0
 
@@ -20,7 +18,6 @@ class Snapshot:
     was not caching. The invalidations since then are unknown.
     """
 
-    _refusals = 0
     _reservations: Mapping[Store, Reservations] = {}
     _late: Mapping[tuple[Peer | None, Store], Reservations] = {}
 
@@ -54,16 +51,6 @@ class Snapshot:
         """Returns whether it is young, and was taken after the cache had opened."""
         age = _native.monotonic() - self._taken_at
         return table.store in self._reservations and age < NEARBY_AGE_MAX_S
-
-    def count_refusal(self, table: Table) -> None:
-        """Reports a transaction that stays open for so long that it defeats a cache."""
-        self._refusals += 1
-        if self._refusals == _REFUSALS_MAX:
-            warn_once(
-                f"the cache {table.name!r} has refused {_REFUSALS_MAX} results, whose transaction "
-                "or rows may be older than their invalidation; end transactions and sessions "
-                "sooner"
-            )
 
 
 def _attach_all(peer: Peer) -> None:

@@ -37,15 +37,6 @@ class _Searches:
     count, next_at, has_found = 0, 0.0, False
 
 
-def captured(loader: Any) -> list[object]:
-    """Returns the values that are bound to a loader, and so stand for its arguments."""
-    if isinstance(loader, functools.partial):
-        return [*captured(loader.func), *loader.args, *loader.keywords.values()]
-    if type(loader) is types.FunctionType:
-        return list(_references.bound_to(loader))
-    return [getattr(loader, "__self__", loader)]
-
-
 def are_in_key(values: Iterable[object], key: str) -> bool:
     """Returns whether each of a loader's values is code, or has its text in the key."""
     try:

@@ -20,8 +20,6 @@ from ._values import PLAIN_TYPES
 PENDING_MAX = 10_000
 # An invalidation of this age, or of a quarter of `repeat_after`, is announced again at the commit.
 ANNOUNCEMENT_AGE_MAX_S = 1.0
-# A transaction in which this many calls have bypassed the caches is reported.
-_BYPASSES_MAX = 1_000
 # An outer function can be reloaded from an inner one whose change comes later. Each round of a
 # transaction's changes therefore makes one more level of nesting fresh, whatever their order.
 _ROUNDS_MAX = 4
@@ -63,7 +61,7 @@ class Transaction:
     """The state of one transaction. `is_block` marks one that only a `with` block describes."""
 
     is_open, has_written, has_connection = True, False, True
-    bypasses = doubt = 0
+    doubt = 0
     _writer: _native.Writer | None = None
 
     def __init__(self, snapshot: Snapshot | None, *, is_block: bool = False) -> None:
@@ -79,8 +77,7 @@ class Transaction:
     def enter(self) -> None:
         """Applies the transaction to the later calls of this thread, task or greenlet."""
         if self._reference not in (references := _entered.get()):
-            kept = [it for it in references if (other := it()) and other.is_open]
-            _entered.set((*kept, self._reference))
+            _entered.set((*filter(_is_open, references), self._reference))
 
     def write(self) -> None:
         """Makes the caller bypass the caches until the transaction ends."""
@@ -104,7 +101,7 @@ class Transaction:
 
     def settle(self) -> None:
         """Ends the doubt if possible."""
-        if self.is_open and (has_written := self.ask()) is not None:
+        if self.doubt and self.is_open and (has_written := self.ask()) is not None:
             self.doubt, self._writer = 0, self._writer if self.has_written else None
             if has_written:
                 self.write()
@@ -191,16 +188,6 @@ def use_arguments(arguments: Iterable[object]) -> None:
                 hook(argument)
 
 
-def in_doubt(arguments: Iterable[object]) -> list[Transaction]:
-    """Returns the caller's transactions that must be settled before it can have a hit."""
-    if not _native.has_writers():
-        return []
-    use_arguments(arguments)
-    nearby()
-    doubted = [it for it in entered() if it.doubt == ABOUT_ROUTINE]
-    return [] if any(it.has_written for it in entered()) else doubted
-
-
 def has_written(
     is_independent: bool = False,
     instance: object = None,
@@ -215,14 +202,11 @@ def has_written(
         for hook in nearby_hooks:
             hook()
     for reference in _entered.get():
-        if (
-            (it := reference())
-            and it.is_open
-            and it._writer
-            and (it.is_block or not is_independent)
-        ):
-            note_dependence()
-            return True
+        if (it := reference()) and it._writer and (it.is_block or not is_independent):
+            it.settle()
+            if it.is_open and it.may_have_written():
+                note_dependence()
+                return True
     return False
 
 
@@ -239,17 +223,6 @@ def report(cause: str) -> None:
             f"{cause}, so old or uncommitted rows could be cached; put writes in a `changing` "
             "block and other transactions in `snapshot`, in the thread or task that runs them"
         )
-
-
-def count_bypass() -> None:
-    """Reports a transaction that has written, and then stays open for many calls."""
-    for transaction in entered():
-        transaction.bypasses += transaction.has_written
-        if transaction.bypasses == _BYPASSES_MAX:
-            warn_once(
-                f"{_BYPASSES_MAX} calls have bypassed the caches in one transaction that has "
-                "written; commit it sooner, or make those calls before its first write"
-            )
 
 
 def defer(change: Change) -> None:
@@ -277,6 +250,10 @@ def invalidate(change: Change) -> None:
 async def invalidate_async(change: Change) -> None:
     """Like `invalidate`. Cancelling it abandons only the wait."""
     await _peer.hand_over_async(publish(change))
+
+
+def _is_open(reference: weakref.ref[Transaction]) -> bool:
+    return (it := reference()) is not None and it.is_open
 
 
 def _is_old(change: Change) -> bool:

@@ -16,7 +16,7 @@ from django.db.transaction import Atomic, get_connection
 
 from .. import _peer
 from .._snapshots import Snapshot
-from .._transactions import current_load, report
+from .._transactions import current_load, note_dependence, report
 from . import wrapping
 from .routines import Statements, rows_of
 from .wrapping import Method, around
@@ -25,6 +25,7 @@ from .wrapping import Method, around
 _STATE = "_weft_mesh_transaction"
 # Marks a connection while Django changes its mode, which on SQLite takes a `BEGIN` statement.
 _OWN = "_weft_mesh_is_switching"
+_FROM_TEST = "_from_testcase"
 # The methods of drivers that Django passes through, and that can write.
 _BULK_METHODS = ("copy", "copy_expert", "copy_from", "executescript")
 _BEGIN = re.compile(r"\s*(begin|start\s+transaction)\b[^;]*;?\s*$", re.IGNORECASE)
@@ -48,23 +49,10 @@ class _Transaction(Statements):
             return rows_of(self._owner().connection, statement)
 
 
-def transaction_of(connection: BaseDatabaseWrapper) -> Statements | None:
-    """Returns the connection's open transaction, which is about to read. Does not connect."""
-    if not wrapping.is_enabled:
-        wrapping.require_hooks()
-    if (transaction := _enter(connection)) and not transaction.snapshot:
-        transaction.snapshot = Snapshot()
-    return transaction
-
-
-def is_test_block(block: Atomic) -> bool:
-    """Returns whether `TestCase` has opened the block. Its tests cache as if in autocommit mode."""
-    return getattr(block, "_from_testcase", False)
-
-
-def _enter(connection: BaseDatabaseWrapper) -> Statements | None:
+def transaction_of(connection: BaseDatabaseWrapper, *, reads: bool = True) -> Statements | None:
+    """Returns the connection's open transaction, and applies it to the caller. Does not connect."""
     if connection.atomic_blocks:
-        is_open = not is_test_block(connection.atomic_blocks[-1])
+        is_open = not getattr(connection.atomic_blocks[-1], _FROM_TEST, False)
     elif connection.connection is None:
         is_open = not connection.settings_dict["AUTOCOMMIT"]
     else:
@@ -74,8 +62,15 @@ def _enter(connection: BaseDatabaseWrapper) -> Statements | None:
     transaction: Statements | None = connection.__dict__.get(_STATE)
     if transaction is None:
         transaction = connection.__dict__[_STATE] = _Transaction(connection)
+    if reads and not transaction.snapshot:
+        transaction.snapshot = Snapshot()
     transaction.enter()
     return transaction
+
+
+def is_test_block(block: Atomic) -> bool:
+    """Returns whether `TestCase` has opened the block. Its tests cache as if in autocommit mode."""
+    return getattr(block, _FROM_TEST, False)
 
 
 def _end(connection: BaseDatabaseWrapper) -> None:
@@ -83,26 +78,28 @@ def _end(connection: BaseDatabaseWrapper) -> None:
         _peer.hand_over(peer)
 
 
-def _note(cursor: CursorWrapper, statement: Any = None) -> None:
-    """Precedes a statement. One without a text counts as a write."""
+def _execute(execute: Method, sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
+    cursor, text = context["cursor"], sql
     transaction, db = transaction_of(cursor.db), cursor.db
     # Psycopg also accepts statements that are composed of objects, and reports invalid ones.
-    if transaction and hasattr(statement, "as_string"):
+    if transaction and hasattr(sql, "as_string"):
         with contextlib.suppress(Exception):
-            statement = statement.as_string(cursor.cursor)
-    if load := current_load.get():
+            text = sql.as_string(cursor.cursor)
+    if (load := current_load.get()) and not db.needs_rollback:
         load.is_dependent = True
-        if db.vendor == "mysql" and not db.needs_rollback:
-            (transaction or _Transaction(db)).prepare(statement)
+        (transaction or _Transaction(db)).prepare(text)
     if transaction:
-        transaction.note(statement, is_lazy=bool(getattr(cursor.cursor, "name", None)))
-    elif isinstance(statement, str) and _BEGIN.match(statement) and _OWN not in vars(db):
+        transaction.note(text, is_lazy=bool(getattr(cursor.cursor, "name", None)))
+    elif isinstance(text, str) and _BEGIN.match(text) and _OWN not in vars(db):
         report("a transaction began with raw SQL instead of `atomic`")
-
-
-def _execute(execute: Method, sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
-    _note(context["cursor"], sql)
     return execute(sql, params, many, context)
+
+
+def _write(cursor: CursorWrapper) -> None:
+    """Precedes a call that `execute_wrapper` does not see."""
+    note_dependence()
+    if transaction := transaction_of(cursor.db):
+        transaction.use(writes=True)
 
 
 def _watch(connection: BaseDatabaseWrapper, **_: object) -> None:
@@ -114,68 +111,62 @@ def _watch(connection: BaseDatabaseWrapper, **_: object) -> None:
 def _bulk_method(name: str) -> property:
     def get(cursor: CursorWrapper) -> object:
         method = getattr(cursor.cursor, name)
-        _note(cursor)
+        _write(cursor)
         return method
 
     return property(get)
 
 
 @around(CursorWrapper, "callproc")
-def _(original: Method) -> Method:
-    def call(cursor: CursorWrapper, /, *args: Any, **kwargs: Any) -> Any:
-        _note(cursor)
-        return original(cursor, *args, **kwargs)
-
-    return call
+def _call(cursor: CursorWrapper, /, *args: Any, original: Method, **kwargs: Any) -> Any:
+    _write(cursor)
+    return original(cursor, *args, **kwargs)
 
 
 @around(BaseDatabaseWrapper, "commit")
-def _(original: Method) -> Method:
-    def commit(connection: BaseDatabaseWrapper) -> None:
-        if transaction := connection.__dict__.get(_STATE):
-            transaction.commit(lambda: original(connection), _peer.hand_over, IntegrityError)
-        else:
-            original(connection)
-        # This precedes the `on_commit` callbacks, which may read the cache.
-        _end(connection)
-
-    return commit
+def _commit(connection: BaseDatabaseWrapper, *, original: Method) -> None:
+    if (transaction := connection.__dict__.get(_STATE)) and (
+        transaction.pending or transaction.doubt
+    ):
+        transaction.commit(lambda: original(connection), _peer.hand_over, IntegrityError)
+    else:
+        original(connection)
+    # This precedes the `on_commit` callbacks, which may read the cache.
+    _end(connection)
 
 
 @around(BaseDatabaseWrapper, "rollback")
-def _(original: Method) -> Method:
-    def roll_back(connection: BaseDatabaseWrapper) -> None:
-        original(connection)
-        _end(connection)
-
-    return roll_back
+def _roll_back(connection: BaseDatabaseWrapper, *, original: Method) -> None:
+    original(connection)
+    _end(connection)
 
 
 @around(BaseDatabaseWrapper, "close", "set_autocommit")
-def _(original: Method) -> Method:
-    def switch(connection: BaseDatabaseWrapper, /, *args: Any, **kwargs: Any) -> None:
-        try:
-            connection.__dict__[_OWN] = True
-            original(connection, *args, **kwargs)
-        finally:
-            connection.__dict__.pop(_OWN, None)
-            if connection.autocommit or not (connection.connection and _enter(connection)):
-                _end(connection)
-
-    return switch
+def _switch(
+    connection: BaseDatabaseWrapper, /, *args: Any, original: Method, **kwargs: Any
+) -> None:
+    try:
+        connection.__dict__[_OWN] = True
+        original(connection, *args, **kwargs)
+    finally:
+        connection.__dict__.pop(_OWN, None)
+        is_manual = connection.connection and not connection.autocommit
+        if not (is_manual and transaction_of(connection, reads=False)) and _STATE in vars(
+            connection
+        ):
+            _end(connection)
 
 
 # The blocks inside a `TestCase` stand for transactions, but neither change the mode nor commit.
 @around(Atomic, "__enter__", "__exit__")
-def _(original: Method) -> Method:
-    def cross(block: Atomic, /, *args: Any) -> None:
-        try:
-            original(block, *args)
-        finally:
-            if "django.test" in sys.modules and not _enter(it := get_connection(block.using)):
-                _end(it)
-
-    return cross
+def _cross(block: Atomic, /, *args: Any, original: Method) -> None:
+    try:
+        original(block, *args)
+    finally:
+        if "django.test" in sys.modules:
+            connection = get_connection(block.using)
+            if not transaction_of(connection, reads=False):
+                _end(connection)
 
 
 def _watch_existing() -> None:
@@ -187,13 +178,10 @@ def _watch_existing() -> None:
     for found in (*own, *gc.get_referrers(*classes)):
         if issubclass(type(found), BaseDatabaseWrapper) and getattr(found, "connection", None):
             _watch(found)
-            _distrust(found) if found in own else contextvars.Context().run(_distrust, found)
-
-
-def _distrust(connection: BaseDatabaseWrapper) -> None:
-    """Presumes that a transaction has written before the hooks could see it."""
-    if transaction := _enter(connection):
-        transaction.write()
+            context = contextvars.copy_context()
+            # Nothing is known of what its transaction has done so far.
+            if transaction := context.run(transaction_of, found):
+                transaction.write() if found in own else context.run(transaction.write)
 
 
 if wrapping.is_enabled:

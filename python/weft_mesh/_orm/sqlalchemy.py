@@ -67,7 +67,7 @@ class OfConnection(Statements):
         return None if connection.dialect.is_async and not _is_beneath_async() else super().ask()
 
     async def settle_async(self) -> None:
-        if (connection := self.owner()) and connection.dialect.is_async:
+        if self.doubt and (connection := self.owner()) and connection.dialect.is_async:
             await concurrency.greenlet_spawn(self.settle)
         else:
             self.settle()
@@ -236,49 +236,40 @@ if wrapping.is_enabled:
 
 
 @around(RootTransaction, "__init__")
-def _(original: Method) -> Method:
-    def begin(root: RootTransaction, connection: Connection) -> None:
-        last = connection.__dict__.get(STATE)
-        transaction = connection.__dict__[STATE] = OfConnection(connection, Snapshot())
-        if last and last.is_open:
-            transaction.defer(last.pending)
-            last.is_open = False
-        original(root, connection)
-
-    return begin
+def _begin(root: RootTransaction, connection: Connection, *, original: Method) -> None:
+    last = connection.__dict__.get(STATE)
+    transaction = connection.__dict__[STATE] = OfConnection(connection, Snapshot())
+    if last and last.is_open:
+        transaction.defer(last.pending)
+        last.is_open = False
+    original(root, connection)
 
 
 # The events of connections precede the commit, so they cannot invalidate after it.
 @around(RootTransaction, "commit")
-def _(original: Method) -> Method:
-    def commit(root: RootTransaction) -> None:
-        if not root.is_active:
-            original(root)
-            return
-        transaction = transaction_of(root.connection)
-        for reference in transaction.sessions:
-            if (session := reference()) and (own := transaction_of(session)).pending:
-                transaction.defer(own.pending)
-                # A session that has several databases needs its changes after each commit.
-                if len(own.members) == 1:
-                    own.pending.clear()
-        try:
-            transaction.commit(lambda: original(root), wait, IntegrityError)
-        finally:
-            if not root.is_active and (peer := transaction.end()):
-                wait(peer)
-
-    return commit
+def _commit(root: RootTransaction, *, original: Method) -> None:
+    if not root.is_active:
+        original(root)
+        return
+    transaction = transaction_of(root.connection)
+    for reference in transaction.sessions:
+        if (session := reference()) and (own := transaction_of(session)).pending:
+            transaction.defer(own.pending)
+            # A session that has several databases needs its changes after each commit.
+            if len(own.members) == 1:
+                own.pending.clear()
+    try:
+        transaction.commit(lambda: original(root), wait, IntegrityError)
+    finally:
+        if not root.is_active and (peer := transaction.end()):
+            wait(peer)
 
 
 @around(RootTransaction, "rollback", "close")
-def _(original: Method) -> Method:
-    def roll_back(root: RootTransaction) -> None:
-        transaction = root.connection.__dict__.get(STATE) if root.is_active else None
-        try:
-            original(root)
-        finally:
-            if transaction and (peer := transaction.end()):
-                wait(peer)
-
-    return roll_back
+def _roll_back(root: RootTransaction, *, original: Method) -> None:
+    transaction = root.connection.__dict__.get(STATE) if root.is_active else None
+    try:
+        original(root)
+    finally:
+        if transaction and (peer := transaction.end()):
+            wait(peer)

@@ -51,8 +51,11 @@ def _begin(session: Session, begun: SessionTransaction) -> None:
         transaction.defer(last.pending)
         last.is_open = False
     # The change of an object can be what begins the transaction.
-    if transaction.pending or session.identity_map.check_modified():
+    if (changed := getattr(session.identity_map, "_modified", ())) or transaction.pending:
         transaction.use(writes=True)
+    # The session may be older than these hooks.
+    if type(changed) is set:
+        session.identity_map._modified = _Modified(changed)
 
 
 def _link(session: Session, _begun: SessionTransaction, connection: Connection) -> None:
@@ -87,26 +90,20 @@ def _adopt(session: Session, row: object) -> None:
 
 # The transaction may begin in a child task or thread, whose context its parent does not see.
 @around(Session, "__init__")
-def _(original: Method) -> Method:
-    def create(session: Session, /, *args: Any, **kwargs: Any) -> None:
-        original(session, *args, **kwargs)
-        remember(weakref.ref(session))
-
-    return create
+def _create(session: Session, /, *args: Any, original: Method, **kwargs: Any) -> None:
+    original(session, *args, **kwargs)
+    remember(weakref.ref(session))
 
 
 # `Session.get` and many-to-one relationships can return an object without any event.
 @around(Session, "_identity_lookup")
-def _(original: Method) -> Method:
-    def look_up(session: Session, /, *args: Any, **kwargs: Any) -> Any:
-        if (found := original(session, *args, **kwargs)) is not None:
-            if current_load.get():
-                use_session(session, " ".join(_tables_of(found)))
-            else:
-                remember(weakref.ref(session))
-        return found
-
-    return look_up
+def _look_up(session: Session, /, *args: Any, original: Method, **kwargs: Any) -> Any:
+    if (found := original(session, *args, **kwargs)) is not None:
+        if current_load.get():
+            use_session(session, " ".join(_tables_of(found)))
+        else:
+            remember(weakref.ref(session))
+    return found
 
 
 def _change(session: Session, _row: object = None) -> None:
@@ -116,31 +113,24 @@ def _change(session: Session, _row: object = None) -> None:
 
 
 @around(Session, "delete", *(["delete_all"] if hasattr(Session, "delete_all") else []))
-def _(original: Method) -> Method:
-    def delete(session: Session, /, *args: Any, **kwargs: Any) -> None:
-        original(session, *args, **kwargs)
-        _change(session)
-
-    return delete
+def _delete(session: Session, /, *args: Any, original: Method, **kwargs: Any) -> None:
+    original(session, *args, **kwargs)
+    _change(session)
 
 
 class _Modified(set[Any]):
     """The changed objects of a session. Unlike an event, this sees only each one's first change."""
 
     def add(self, state: Any) -> None:
-        is_first = not self
         set.add(self, state)
-        if is_first and (session := state.session):
+        if session := state.session:
             _change(session)
 
 
 @around(IdentityMap, "__init__")
-def _(original: Method) -> Method:
-    def create(rows: IdentityMap) -> None:
-        original(rows)
-        rows._modified = _Modified()
-
-    return create
+def _create_rows(rows: IdentityMap, *, original: Method) -> None:
+    original(rows)
+    rows._modified = _Modified()
 
 
 def _read(row: Any) -> Any:

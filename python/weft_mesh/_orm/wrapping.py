@@ -1,6 +1,7 @@
 """Installs hooks in another package, unless `WEFT_ORM_HOOKS` is off."""
 
 import functools
+import types
 from collections.abc import Callable
 from typing import Any
 
@@ -11,14 +12,16 @@ Method = Callable[..., Any]
 is_enabled = _settings.switch("WEFT_ORM_HOOKS")
 
 
-def around(owner: type, *names: str) -> Callable[[Callable[[Method], Method]], None]:
-    """Replaces each method with what the decorated function returns for it."""
+def around(owner: type, *names: str) -> Callable[[Method], None]:
+    """Replaces each method with the decorated function, which gets it as the keyword `original`."""
 
-    def install(wrap: Callable[[Method], Method]) -> None:
+    def install(hook: Method) -> None:
         for name in names:
             if is_enabled and expect(hasattr(owner, name), f"{owner.__name__}.{name}"):
-                original = getattr(owner, name)
-                setattr(owner, name, functools.wraps(original)(wrap(original)))
+                # A closure that passed the original on would add a second call.
+                method = types.FunctionType(hook.__code__, hook.__globals__)
+                method.__kwdefaults__ = {"original": getattr(owner, name)}
+                setattr(owner, name, functools.wraps(getattr(owner, name))(method))
 
     return install
 

@@ -10,6 +10,7 @@ from .. import _peer, _transactions
 from .._cache import Cache, change_of
 from .._cached import Cached
 from .._orm.django import is_test_block, transaction_of
+from .._orm.wrapping import require_hooks
 from .._table import Change
 
 
@@ -38,6 +39,7 @@ def invalidate_on_commit(
 
 def defer(connection: BaseDatabaseWrapper, change: Change) -> bool:
     """Publishes a change when the connection's transaction ends. Returns whether it has one."""
+    require_hooks()
     if any(map(is_test_block, connection.atomic_blocks)):
         # A test case drops its callbacks when it rolls back, unless the test runs them.
         def callback() -> None:
