@@ -1,5 +1,6 @@
 //! Python's access to the one peer of its process.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -7,10 +8,12 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use weft::Mesh;
+use weft::invalidation::AckError;
 
 use crate::peer::{Peer, Plan, lock};
 use crate::pending::Pending;
 use crate::raw::without_signals;
+use crate::roster::Stage;
 use crate::{MeshError, joining, process};
 
 /// The peer, as Python sees it.
@@ -65,7 +68,33 @@ impl Handle {
     /// Waits for the acknowledgements of one peer or all.
     fn confirm(&self, by_all: bool, seconds: f64) -> Pending {
         let (peer, timeout) = (Arc::clone(&self.peer), Duration::from_secs_f64(seconds));
-        Pending::new(async move { peer.confirm(by_all, timeout, &[]).await.err() })
+        Pending::new(
+            async move { peer.confirm(by_all, timeout, &[]).await.map(|()| (None, vec![])) },
+        )
+    }
+
+    /// Finds the peers that have applied `record`. Without one, it takes the latest, and first
+    /// waits for `count` peers.
+    fn acks(&self, record: Option<(u64, u64)>, count: usize, seconds: f64) -> Pending {
+        let peer = Arc::clone(&self.peer);
+        Pending::new(async move {
+            let outcome = match record {
+                Some((boot, seq)) => peer.mesh.acks(boot, seq).await.map(|(acks, _)| acks),
+                None => peer.mesh.acked(count).timeout(Duration::from_secs_f64(seconds)).await,
+            };
+            let acks = match outcome {
+                Ok(acks) | Err(AckError::Unconfirmed { acks, .. }) => acks,
+                Err(error) => return Err(error.to_string()),
+            };
+            let slots = acks.by.iter().map(|ack| peer.slot_of(&ack.peer));
+            Ok((Some((acks.boot, acks.seq)), slots.collect()))
+        })
+    }
+
+    /// Returns the slot and ID of each other process of this host that may have values.
+    fn siblings(&self) -> HashSet<(u32, i32)> {
+        let siblings = self.peer.with_roster(|roster| roster.siblings(Stage::Caching));
+        siblings.into_iter().flatten().map(|it| (it.slot, it.pid)).collect()
     }
 
     /// Brings `status` up to date.
@@ -73,7 +102,7 @@ impl Handle {
         let mesh = self.mesh().clone();
         Pending::new(async move {
             mesh.refresh().await;
-            None
+            Ok((None, vec![]))
         })
     }
 

@@ -12,16 +12,18 @@ use pyo3::prelude::*;
 use crate::peer::lock;
 use crate::raw;
 
+/// The generation and number of a record, and the slot of each peer that has applied it.
+type Acks = (Option<(u64, u64)>, Vec<Option<u32>>);
+
 /// An operation of the peer, which starts when it is first polled.
 #[pyclass(frozen, module = "weft_mesh._native")]
 pub(crate) struct Pending {
-    future: Mutex<Pin<Box<dyn Future<Output = Option<String>> + Send>>>,
-    outcome: OnceLock<Option<String>>,
+    future: Mutex<Pin<Box<dyn Future<Output = Result<Acks, String>> + Send>>>,
+    outcome: OnceLock<Result<Acks, String>>,
 }
 
 impl Pending {
-    /// Wraps a future whose output is the cause of its failure, if any.
-    pub(crate) fn new(future: impl Future<Output = Option<String>> + Send + 'static) -> Self {
+    pub(crate) fn new(future: impl Future<Output = Result<Acks, String>> + Send + 'static) -> Self {
         Self { future: Mutex::new(Box::pin(future)), outcome: OnceLock::new() }
     }
 }
@@ -50,7 +52,13 @@ impl Pending {
     /// Why the operation has not succeeded, or `None` if it has.
     #[getter]
     fn problem(&self) -> Option<&str> {
-        self.outcome.get().map_or(Some("the wait was interrupted"), Option::as_deref)
+        self.outcome.get().map_or(Some("the wait was interrupted"), |it| Some(it.as_ref().err()?))
+    }
+
+    /// The result of `Peer.acks`, which is empty unless that has succeeded.
+    #[getter]
+    fn acks(&self) -> Acks {
+        self.outcome.get().and_then(|it| it.clone().ok()).unwrap_or_default()
     }
 }
 

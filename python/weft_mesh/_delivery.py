@@ -15,6 +15,8 @@ logger = logging.getLogger("weft_mesh")
 _JOIN_WAIT_S = 3.0
 # How long an invalidation then waits until one other process has it.
 _HANDOVER_WAIT_S = 1.0
+# How long it waits for all of this host's processes. With a last check, that is within 100 ms.
+_SIBLINGS_WAIT_S = 0.095
 # Waits run in slices, between which signals are handled and members that are gone are excused.
 _SLICE_MIN_S = 0.005
 _SLICE_MAX_S = 0.25
@@ -40,6 +42,8 @@ class PeerState:
     warned_at: float | None = None
     # Why the last handover failed, and a wait that ends when any peer responds again.
     silence: tuple[str, _native.Pending] | None = None
+    # For the slot and ID of each process in the roster that is late, the record that it missed.
+    late: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
     reported_splits: list[str] = field(default_factory=list)
 
 
@@ -52,10 +56,12 @@ def join(peer: Peer, deadline: float) -> Wait[bool]:
 
 
 def hand_over(peer: Peer) -> Wait[None]:
-    """Waits until one other process has this one's invalidations, or logs why none has."""
+    """Waits for this host's processes, and for at least one anywhere, or logs why none responds."""
     state: PeerState = peer.state
     has_joined = yield from join(peer, state.started_at + _JOIN_WAIT_S)
-    problem = yield from _confirm(peer, monotonic() + _HANDOVER_WAIT_S, by_all=False)
+    deadline, problem = monotonic() + _HANDOVER_WAIT_S, None
+    if not (yield from _confirm_siblings(peer)):
+        problem = yield from _confirm(peer, deadline, by_all=False)
     if state.is_closed:
         # `close` delivers the invalidations, or reports their loss.
         return
@@ -83,6 +89,35 @@ def flush(peer: Peer, deadline: float) -> Wait[None]:
     if problem := peer.problem or (yield from _confirm(peer, deadline, by_all=True)):
         raise MeshError(f"invalidations are not confirmed: {problem}")
     peer.state.has_unconfirmed, peer.state.silence = False, None
+
+
+def _confirm_siblings(peer: Peer) -> Wait[bool]:
+    """Waits until the roster's processes have applied the invalidations, except for late ones.
+
+    Returns whether any peer has applied them.
+    """
+    late, began_at, awaited = peer.state.late, monotonic(), peer.siblings()
+    for (slot, pid), missed in late.copy().items():
+        yield from finish(query := peer.acks(missed, 0, 0))
+        if (slot, pid) not in awaited or query.problem or slot in query.acks[1]:
+            late.pop((slot, pid), None)
+    awaited -= late.keys()
+    record, count, deadline = None, len(awaited), began_at + _SIBLINGS_WAIT_S
+    slots: list[int | None] = []
+    while awaited and _native.running_peer() is peer:
+        # The library can only wait for a number of peers, which other hosts can make up. Later
+        # checks keep the first record, because other threads may publish faster than it arrives.
+        yield from finish(query := peer.acks(record, count, _SLICE_MIN_S))
+        (record, slots), count, now = query.acks, 0, monotonic()
+        if awaited := {it for it in awaited if it[0] not in slots}:
+            awaited &= peer.siblings() - late.keys()
+        if now >= deadline or not awaited:
+            break
+        yield from until_time(min(now + (now - began_at) / 8, deadline))
+    for slot, pid in awaited if record else ():
+        late[slot, pid] = record
+        logger.info("process %d has not applied an invalidation in time", pid)
+    return bool(slots)
 
 
 def _confirm(peer: Peer, deadline: float, *, by_all: bool) -> Wait[str | None]:
