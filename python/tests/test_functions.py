@@ -10,6 +10,7 @@ import itertools
 import sqlite3
 import sys
 import tempfile
+import types
 from datetime import timedelta
 from unittest import mock
 
@@ -19,6 +20,7 @@ import tenacity
 import wrapt
 from asgiref.sync import sync_to_async
 
+import weft_mesh as weft
 from support import eventually
 
 
@@ -228,55 +230,137 @@ def test_keyword_that_a_wrapper_supplies_leaves_other_fields_cached(cache, caplo
     assert not caplog.text
 
 
-@pytest.mark.parametrize(
-    ("function", "options"),
-    [
-        (lambda pk, tenant="main": [pk], {"key": "{tenant}:{pk}"}),
-        (lambda tenant, pk=None: [pk], {"tags": ["{tenant}"]}),
-    ],
-)
-def test_field_that_an_unknown_wrapper_could_supply_is_reported(
-    new_cache, caplog, function, options
-):
-    forward = wrapt.decorator(lambda function, _, args, kwargs: function(*args, **kwargs))
-    for module in ("orders", "users"):
-        function.__module__ = module
-        cached = new_cache().cached(**options)(forward(function))
-        assert cached(1) is cached(1)
-        assert caplog.text.count(f"on {module}.<lambda> passes its arguments on unchanged") == 1
+@wrapt.decorator
+def forwarding(function, _instance, args, kwargs):
+    return function(*args, **kwargs)
+
+
+def breaking(function):
+    """Like pybreaker's decorator, which hands the function to a helper."""
+    return functools.wraps(function)(lambda *args, **kw: functools.partial(function, *args)(**kw))
 
 
 def reversing(function):
     return functools.wraps(function)(lambda *args, **kwargs: function(*args[::-1], **kwargs))
 
 
-@pytest.mark.parametrize("options", [{"key": "{a}:{b}"}, {"tags": ["a:{a}"]}])
-def test_template_that_depends_on_the_order_behind_an_unknown_wrapper_is_reported(
-    cache, caplog, options
+@wrapt.decorator
+def with_hidden_request(function, _instance, args, kwargs):
+    return function(*args[1:], **kwargs)
+
+
+@pytest.mark.parametrize("decorate", [forwarding, breaking])
+@pytest.mark.parametrize(("template", "key"), [("{pk}", "42"), ("{pk}:{lang}", "42:en")])
+def test_unknown_wrapper_keeps_the_released_hits_with_a_session_per_call(
+    cache, caplog, decorate, template, key
 ):
-    cached = cache.cached(**options)(reversing(lambda a, b: [a, b]))
-    assert (cached(a=1, b=2), cached(1, b=3), cached(4, 4)) == ([1, 2], [1, 3], [4, 4])
+    user = cache.cached(key=template, tags=["user:{pk}"])(decorate(lambda db, pk, lang="en": [pk]))
+    other = user(object(), 43)
+    for invalidate in (
+        lambda: user.invalidate(pk=42),
+        lambda: user.invalidate(42),
+        lambda: cache.invalidate_tag("user:42"),
+        # Like any other peer, this publishes only the key.
+        lambda: cache._table.store.invalidate_keys([key], False),
+    ):
+        assert len({id(it) for it in [user(object(), 42) for _ in range(5)]}) == 1
+        assert cache.get(key) == [42]
+        invalidate()
+        assert cache.get(key) is None
+    assert user(object(), 43) is other
     assert not caplog.text
-    assert cached(5, 6) is cached(5, 6) is not cached(7, 8)
-    assert caplog.text.count("passes its arguments on unchanged") == 1
 
 
-def test_invalidation_by_name_behind_an_unknown_wrapper_is_reported(cache, new_cache, caplog):
-    cached = cache.cached(reversing(lambda a, b: [a, b]))
-    first = cached(1, 2)
-    cached.invalidate(1, 2)
-    assert cached(1, 2) is not first
-    new_cache().cached(reversing(lambda a: [a])).invalidate(a=1)
+def test_unknown_wrapper_does_not_take_the_default_of_a_field_for_its_value(cache, caplog):
+    listing = cache.cached(key="{page}")(forwarding(lambda db, page=1, size=9: [page]))
+    second = listing(object(), 2)
+    listing.invalidate(page=1)
+    assert listing(object(), 2) is second
+    # The library's own warnings are logged by a later call.
+    weft.status()
+    assert listing(object(), 1) == [1]
     assert not caplog.text
-    cached.invalidate(a=2, b=1)
-    assert "passes its arguments on unchanged" in caplog.text
 
 
-def test_object_that_no_field_could_take_is_not_reported_behind_an_unknown_wrapper(cache, caplog):
-    forward = wrapt.decorator(lambda function, _, args, kwargs: function(*args, **kwargs))
-    cached = cache.cached(key="{pk}", tags=["pk:{pk}"])(forward(lambda session, pk: [pk]))
-    assert cached(object(), 7) is cache.get(7)
-    assert not caplog.text
+@pytest.mark.parametrize(
+    ("function", "args", "kwargs"),
+    [
+        (lambda db, pk, lang="en": [pk], (None,), {}),
+        (lambda db, pk, lang="en": [pk], ("replica",), {"lang": "de"}),
+        (lambda db, pk, *columns: [pk], (object(),), {}),
+        (lambda db, pk, **options: [pk], (object(),), {"timeout": 5}),
+    ],
+)
+def test_unknown_wrapper_keeps_the_released_hits_with_omitted_values(cache, function, args, kwargs):
+    user = cache.cached(key="{pk}")(forwarding(function))
+    first, other = user(*args, 42, **kwargs), user(*args, 43, **kwargs)
+    assert user(*args, 42, **kwargs) is first is cache.get(42)
+    user.invalidate(42)
+    assert (cache.get(42), user(*args, 43, **kwargs) is other) == (None, True)
+
+
+@wrapt.decorator
+def renaming(function, _instance, _args, kwargs):
+    return function(user_id=kwargs["uid"])
+
+
+@pytest.mark.parametrize(
+    ("function", "fields", "call"),
+    [
+        (with_hidden_session(orders), "{user_id}:{page}", lambda f, pk: f(pk, 1)),
+        (
+            with_hidden_session(lambda session, user_id=0: [user_id]),
+            "{user_id}",
+            lambda f, pk: f(pk),
+        ),
+        (
+            with_hidden_session(lambda session, user_id, *rest: [user_id]),
+            "{user_id}",
+            lambda f, pk: f(pk, 1),
+        ),
+        (
+            with_hidden_request(lambda user_id, page=1, size=9: [user_id]),
+            "{user_id}:{page}",
+            lambda f, pk: f("request", pk, 1),
+        ),
+        (reversing(lambda user_id, page: [user_id]), "{user_id}", lambda f, pk: f(1, pk)),
+        (renaming(lambda user_id=0, **rest: [user_id]), "{user_id}", lambda f, pk: f(uid=pk)),
+    ],
+)
+def test_unknown_wrapper_that_moves_arguments_gives_no_wrong_value(
+    cache, caplog, function, fields, call
+):
+    cached = cache.cached(key=fields, tags=[f"tag {fields}"])(function)
+    assert [call(cached, pk)[0] for pk in (7, 8, 7)] == [7, 8, 7]
+    key = fields.format(user_id=7, page=1)
+    for invalidate in (
+        lambda: cached.invalidate(user_id=7),
+        lambda: cache.invalidate(key),
+        lambda: cache.invalidate_tag(f"tag {key}"),
+    ):
+        first = call(cached, 7)
+        assert call(cached, 7) is first
+        invalidate()
+        assert call(cached, 7) is not first
+    assert caplog.text.count("could be another argument") == 1
+
+
+def test_unknown_wrapper_keeps_objects_apart_whose_attributes_a_key_names(cache):
+    cached = cache.cached(key="{user.pk}")(with_hidden_session(lambda db, user, to=None: [user.pk]))
+    ann, bob, eve = (types.SimpleNamespace(pk=pk) for pk in range(3))
+    assert [cached(ann, eve), (first := cached(bob, eve))] == [[0], [1]]
+    assert cached(bob, eve) is first
+    cached.invalidate(bob)
+    assert cached(bob, eve) is not first
+
+
+@pytest.mark.parametrize("args", [(7,), (7, ["a list"]), (7, "too long for a tag" * 20)])
+def test_call_that_does_not_suit_a_template_behind_an_unknown_wrapper_is_not_cached(
+    cache, caplog, args
+):
+    cached = cache.cached(key="{user_id}", tags=["{user_id}"])(with_hidden_session(orders))
+    assert (cached(*args)[0], cache.stats().fills) == (7, 0)
+    assert caplog.text.count("are not cached, because a decorator") == 1
 
 
 def test_wrapper_of_unknown_effect_keeps_the_tags_of_shifted_arguments(cache):
@@ -293,12 +377,10 @@ def test_default_key_omits_a_supplied_argument_where_no_release_had_a_key(new_ca
         assert cache.cached(with_session(function))(42) is cache.get(42)
 
 
-def test_wrapper_of_unknown_effect_warns_and_caches_only_clear_calls(cache, caplog):
+def test_wrapper_of_unknown_effect_caches_a_call_by_name_without_a_warning(cache, caplog):
     cached = cache.cached(key="{user_id}:{page}")(with_hidden_session(orders))
     assert cached(user_id=7, page=1) is cached(user_id=7, page=1)
     assert not caplog.text
-    assert [cached(1, 1), cached(2, 1), cached(3)] == [[1, 1], [2, 1], [3, 1]]
-    assert caplog.text.count("are not cached, because a decorator") == 1
 
 
 @pytest.mark.parametrize(
@@ -311,8 +393,7 @@ def test_wrapper_that_forwards_its_arguments_changes_nothing(cache, caplog, deco
 
 
 def test_wrapper_of_unknown_effect_keeps_the_hits_of_a_key_with_every_argument(cache, caplog):
-    forward = wrapt.decorator(lambda function, _, args, kwargs: function(*args, **kwargs))
-    cached = cache.cached(forward(orders))
+    cached = cache.cached(forwarding(orders))
     assert cached("a", 7) is cached("a", 7) is cache.get("a:7:1")
     assert not caplog.text
 

@@ -1,6 +1,5 @@
 """A decorated function. Its hits are served by the native base class."""
 
-import contextlib
 import functools
 import inspect
 import sys
@@ -11,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 from . import _counts, _moved_keys, _native, _orm, _signatures, _templates, _transactions
 from ._blocks import Block
 from ._counts import Counts, FunctionStats
-from ._keys import TAGS_MAX, Key, check_key, has_key_type
+from ._keys import TAGS_MAX, Key, alias, check_key, has_key_type
 from ._loads import Call, Miss, Producer
-from ._moved_keys import MovedKeys, OwnArguments
+from ._moved_keys import MovedKeys, had_other_texts
 from ._table import Change, Table, sequence, warn_once
 from ._templates import Template
 from ._values import MISSING
@@ -48,7 +47,8 @@ class Cached(_native.Function, Generic[P, R]):
     _key: Template
     _key_function: KeyFunction | None
     _moved: MovedKeys | None
-    _own_arguments: OwnArguments | None
+    # The function's signature and the callers', if a wrapper's own argument could fill a field.
+    _versions: list[_signatures.Signature]
     _tags: list[Template]
     # The templates that the application wrote, and so can spell in an invalidation.
     _written: list[Template]
@@ -100,6 +100,7 @@ class Cached(_native.Function, Generic[P, R]):
             text = _templates.of_all_parameters(signature) if key is None else key
             used = (template := Template("key", text, signature)).parameters
             _claim(table, template, name, function)
+            table.has_aliases |= not signature.knows_positions and used < {*signature.parameters}
         knows_values = signature.knows_defaults or used.isdisjoint(signature.defaults)
         written = [template, *tag_templates] if isinstance(key, str) else tag_templates
         supplied = {name for it in written for name in it.parameters & signature.supplied}
@@ -117,7 +118,9 @@ class Cached(_native.Function, Generic[P, R]):
         self._key, self._tags = template, tag_templates
         self._written, self._supplied = written, supplied
         self._moved, self._obstacle = moved, obstacle
-        self._own_arguments = OwnArguments.of(key, tags, signature, own)
+        is_own = {*own.parameters}.issuperset
+        had_key = isinstance(key, str) and all(is_own(it.parameters) for it in written)
+        self._versions = [own, signature] if had_key and not is_own(signature.positional) else []
         self._key_function = key if callable(key) else None
         self._used = [it for it in signature.parameters if it in used]
         first = next(iter(signature.parameters), None)
@@ -203,11 +206,6 @@ class Cached(_native.Function, Generic[P, R]):
         for name in kwargs:
             if name in named or name not in self._signature.names:
                 raise TypeError(f"unexpected argument {name!r} for the key of {self!r}")
-        # A written template is checked when an entry is loaded.
-        is_unchecked = not self._signature.knows_positions and self._key not in self._written
-        positional = self._signature.positional
-        if is_unchecked and len(positional) > 1 and kwargs.keys() & positional:
-            self._warn_of_wrapper()
         return named | kwargs
 
     def _load(
@@ -220,7 +218,7 @@ class Cached(_native.Function, Generic[P, R]):
     ) -> Any:
         """Called by the base class for a miss, a coroutine function or a key that it lacks."""
         args, kwargs = args if instance is None else (instance, *args), kwargs or {}
-        if self._own_arguments and self._own_arguments.had_other_texts(args, kwargs):
+        if self._versions and had_other_texts(self._written, self._versions, args, kwargs):
             return self._call_uncached(args, kwargs, _moved_keys.TAKES_OWN)
         if self._supplied and self._supplied - {*self._signature.positional[: len(args)], *kwargs}:
             return self._call_uncached(args, kwargs, _moved_keys.SUPPLIES)
@@ -255,13 +253,16 @@ class Cached(_native.Function, Generic[P, R]):
         named = self._signature.bind(args, kwargs, self._used) if needs_names else {}
         if named is None or self._obstacle:
             return None
+        doubtful = self._signature.doubtful(args, kwargs, self._used)
+        if doubtful and not all(it.possible_tags([named]) for it in self._written):
+            return None
         if self._key_function:
             named = {"key": self._key_function(*args, **kwargs)}
         elif not self._signature.knows_defaults:
             # The wrapper may give other values to a call that has the same key in another form.
             omitted = [name for name in self._used if name not in named]
             count = None if self._signature.knows_positions else len(args)
-            owner ^= hash(f"{count} {omitted}") % 2**64
+            owner ^= hash(f"{count} {omitted} {doubtful and self._key.describe(doubtful)}") % 2**64
         if self._moved:
             # A call with another number of arguments can have the same key.
             count = len(args) if len(args) in self._moved.counts else self._moved.counts[0]
@@ -283,33 +284,34 @@ class Cached(_native.Function, Generic[P, R]):
         )
         return result
 
-    def _warn_of_wrapper(self) -> None:
-        name = f"{self.__module__}.{getattr(self, '__qualname__', self.__wrapped__)}"
-        warn_once(
-            f"Weft cannot tell whether a decorator below `cached` on {name} passes its arguments "
-            "on unchanged; if it moves or supplies any, calls can share a key or miss "
-            "invalidations, so put it above `cached`"
-        )
-
     def _miss(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str, owner: int) -> Miss:
-        if any(template.relies_on_wrapper(args, kwargs) for template in self._written):
-            self._warn_of_wrapper()
         named = (self._signature.bind(args, kwargs, self._used) if self._tags else None) or {}
         spellings = [template.tags(named) for template in self._tags]
         tags = list(dict.fromkeys([it[0] for it in spellings] + [it[-1] for it in spellings]))
-        for shifted in self._signature.shifts(args, kwargs) if self._tags else ():
-            for template in self._tags:
-                # The values may not suit these parameters, which the wrapper then does not shift.
-                with contextlib.suppress(Exception):
-                    tags += [it for it in template.tags(shifted) if it not in tags]
+        if not self._signature.knows_positions:
+            tags = list(dict.fromkeys(tags + self._shifted_tags(args, kwargs, key)))
         if len(tags) > TAGS_MAX:
             warn_once(
                 f"{self!r} has too many tags to match those that an f-string spells differently; "
                 f"use at most {TAGS_MAX // 2}"
             )
-        return Miss(
-            self._producer, key, owner, tags[:TAGS_MAX], Call(args, kwargs, self._is_in_key)
-        )
+        # The library warns of a cache that invalidates tags, and has only values without any.
+        tags = tags[:TAGS_MAX] or ([alias(key)] if self._table.has_aliases else [])
+        return Miss(self._producer, key, owner, tags, Call(args, kwargs, self._is_in_key))
+
+    def _shifted_tags(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str) -> list[str]:
+        """Returns the tags that invalidate a call, however a wrapper has moved its arguments."""
+        shifts = list(self._signature.shifts(args, kwargs, self._used))
+        aliases = []
+        if not self._key_function and self._signature.doubtful(args, kwargs, self._used):
+            aliases = [it for it in self._key.possible_tags(shifts) if it != alias(key)]
+        if aliases:
+            warn_once(
+                f"a field in the key of {self!r} could be another argument; if a decorator below "
+                "`cached` moves arguments, put it above, or else invalidations by key from "
+                "programs that lack this function miss its entries"
+            )
+        return [tag for it in self._tags for tag in it.possible_tags(shifts)] + aliases
 
     def _is_in_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
         """Returns whether a call passes only key values, none of which the template omits."""

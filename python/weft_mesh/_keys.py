@@ -67,6 +67,11 @@ def tag_text(tag: object) -> str:
     return check_tag(describe("tag", tag)[0])
 
 
+def alias(key: str) -> str:
+    """Returns the tag of the entries that a wrapper may have kept from having this key."""
+    return f"weft.key:{_native.digest(key.encode())}"
+
+
 def check_key(key: str) -> str:
     """Returns the key, or raises ValueError if it is too long."""
     if (size := len(key.encode())) > KEY_BYTES_MAX:

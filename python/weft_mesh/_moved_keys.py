@@ -63,39 +63,20 @@ class MovedKeys:
         )
 
 
-class OwnArguments:
-    """Finds the calls in which version 0.1.1 filled a field with an argument of the wrapper.
+def had_other_texts(
+    templates: list[Template], signatures: list[Signature], args: Any, kwargs: dict[str, Any]
+) -> bool:
+    """Returns whether version 0.1.1 filled a field with an argument of the wrapper.
 
     A program could invalidate by that argument. If it is an object such as a request, the call
-    raised instead, and can now be cached.
+    raised instead, and can now be cached. `signatures` are the function's and the callers'.
     """
-
-    def __init__(self, texts: Sequence[str], callers: Signature, declared: Signature) -> None:
-        self._versions = [
-            (it.positional, [Template("key", text, it) for text in texts])
-            for it in (declared, callers)
-        ]
-
-    @classmethod
-    def of(
-        cls, key: object, tags: Sequence[str], callers: Signature, declared: Signature
-    ) -> "OwnArguments | None":
-        """Returns None if no call of the function is affected."""
-        if not isinstance(key, str) or declared.parameters.keys() >= {*callers.positional}:
-            return None
-        texts = [key, *tags]
-        return cls(texts, callers, declared) if _fits(texts, declared) else None
-
-    def had_other_texts(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
-        """Returns whether the call had a key and tags, and one of them would change."""
-        try:
-            old, new = (
-                [it.native.format(kwargs | dict(zip(names, args, strict=False))) for it in texts]
-                for names, texts in self._versions
-            )
-        except (AttributeError, TypeError):
-            return False
-        return old != new
+    namings = (it.defaults | kwargs | it.by_position(args) for it in signatures)
+    try:
+        old, new = ([it.native.format(named) for it in templates] for named in namings)
+    except (AttributeError, TypeError):
+        return False
+    return old != new
 
 
 def obstacle(

@@ -2,6 +2,7 @@
 
 import functools
 import inspect
+import itertools
 import sys
 from collections.abc import Collection, Iterable, Iterator
 from inspect import Parameter
@@ -13,7 +14,8 @@ from ._keys import has_key_type
 VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 # The wrappers of these packages pass their arguments on unchanged, but indirectly.
-_TRANSPARENT = ("asgiref", "backoff", "functools", "pydantic", "stamina", "tenacity", "weft_mesh")
+_TRANSPARENT = {"asgiref", "backoff", "functools", "pybreaker", "pydantic", "sentry_sdk"}
+_TRANSPARENT |= {"stamina", "tenacity", "weft_mesh"}
 
 
 class Signature:
@@ -51,46 +53,55 @@ class Signature:
             if it.kind not in VARIADIC
         }
 
+    def by_position(self, args: tuple[Any, ...]) -> dict[str, Any]:
+        """Names the positional arguments."""
+        return dict(zip(self.positional, args, strict=False))
+
     def bind(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], used: Collection[str]
     ) -> dict[str, Any] | None:
-        """Names a call's arguments. Returns None if the `used` parameters may have other values."""
-        named = dict(zip(self.positional, args, strict=False))
+        """Names a call's arguments. Returns None unless they fit, and give the `used` values."""
+        named = self.by_position(args)
         if len(args) > self.positional_max:
             return None
-        if not self.knows_positions and self._may_be_shifted(named, kwargs, used):
-            return None
+        takes_others = self.ignores_other_keywords if self.knows_positions else self.has_kwargs
         for name, value in kwargs.items():
             if len(args) <= (limit := self.keywords.get(name, -1)):
                 named[name] = value
-            elif limit >= 0 or not (self.ignores_other_keywords and self.knows_positions):
+            elif limit >= 0 or not takes_others:
                 return None
         return named if all(name in named or name in self.defaults for name in used) else None
 
-    def shifts(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        """Yields the other ways to name a call's arguments, if a wrapper may insert some."""
-        if self.knows_positions:
-            return
-        for count in range(1, len(self.positional) - len(args) + 1):
-            for at in range(len(args)):
-                names = self.positional[:at] + self.positional[at + count :]
-                named = dict(zip(names, args, strict=False))
-                if named.keys().isdisjoint(kwargs):
-                    yield named | kwargs
-
-    def _may_be_shifted(
-        self, by_position: dict[str, Any], kwargs: dict[str, Any], used: Collection[str]
-    ) -> bool:
-        omitted = [it for name, it in by_position.items() if name not in (*used, "self", "cls")]
-        # A key that has all of them is unique, wherever they end up.
-        if not (omitted or (self.has_args and len(by_position) == len(self.positional))):
-            return False
+    def doubtful(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], used: Collection[str]
+    ) -> dict[int | str, Any]:
+        """Returns the other arguments that a wrapper may move to the `used` parameters."""
+        if self.knows_positions or not used:
+            return {}
+        kept = [at for at, name in enumerate(self.positional) if name in (*used, "self", "cls")]
+        others: dict[int | str, Any] = {at: it for at, it in enumerate(args) if at not in kept}
+        others |= {name: it for name, it in kwargs.items() if name not in self.keywords}
         # An inserted argument needs a free position after the last one.
-        following = self.positional[len(by_position) :]
-        if following[0] not in kwargs if following else self.has_args:
-            return True
-        # After any other change, an argument that the key omits could be the one that it needs.
-        return any(map(has_key_type, omitted))
+        following = self.positional[len(args) :]
+        is_free = following[0] not in kwargs if following else self.has_args
+        return others if is_free or any(map(has_key_type, others.values())) else {}
+
+    def shifts(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], used: Collection[str]
+    ) -> Iterator[dict[str, Any]]:
+        """Yields the other ways in which a wrapper of unknown effect may name a call's arguments.
+
+        It may insert some. Only with doubtful ones is it also presumed to remove or move any,
+        since one invalidation would otherwise remove the entries of all permutations.
+        """
+        doubtful = self.doubtful(args, kwargs, used)
+        for start, end in itertools.combinations(range(len(self.positional) + 1), 2):
+            forms = [(*args[:start], *[object()] * (end - start), *args[start:])]
+            if end < len(args) and any(map(has_key_type, doubtful.values())):
+                forms.append(args[:start] + args[end:])
+            yield from filter(None, (self.bind(form, kwargs, ()) for form in forms))
+        for name, value in itertools.product(used, [*doubtful.values()][: len(self.parameters)]):
+            yield self.by_position(args) | kwargs | {name: value}
 
 
 def of(function: Any) -> Signature:

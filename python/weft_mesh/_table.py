@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from . import _counts, _native, _peer
 from ._counts import Counts, Stats
 from ._hedges import Hedges
+from ._keys import alias
 from ._native import MeshError, Peer
 
 # The owner of values that belong to no decorated function. As a reader, it accepts any value.
@@ -44,6 +45,8 @@ class Table:
         self.store = _native.Store(name, options, is_bypassed, self.counts)
         # For each shape of key template, the name and file of its function.
         self.claims: dict[tuple[str, ...], tuple[str, str]] = {}
+        # Whether the invalidation of a key must also name its `alias`.
+        self.has_aliases = False
         self.hedges = Hedges()
         # The monotonic time from which serving an expired value is logged again.
         self.next_warning_at = 0.0
@@ -121,6 +124,8 @@ class Change:
     def _apply(self, store: _native.Store, is_in_doubt: bool) -> None:
         if self.keys is not None:
             store.invalidate_keys(self.keys, is_in_doubt)
+            for key in self.keys if self.table.has_aliases else ():
+                store.invalidate_tag(alias(key), is_in_doubt)
         elif self.tag is not None:
             store.invalidate_tag(self.tag, is_in_doubt)
         else:

@@ -1,8 +1,9 @@
 """Parses key and tag templates such as `user:{id}`. The native module formats them."""
 
 import contextlib
-import itertools
+import functools
 import string
+from collections.abc import Iterable
 from typing import Any
 
 from . import _keys, _native
@@ -37,7 +38,7 @@ class Template:
             prefix, fields = _parse(text, signature)
         except ValueError as error:
             raise ValueError(f"invalid {role} template {text!r}: {error}") from None
-        self.text, self._signature = text, signature
+        self.text, self._role, self._signature, self._fields = text, role, signature, fields
         self.parameters = {field.parameter for field in fields}
         # The literal parts, which are all that distinguishes the keys of two templates.
         self.shape = (prefix, *(field.suffix for field in fields))
@@ -47,31 +48,36 @@ class Template:
         self.native = _native.Template(prefix, fields, escaped, _keys.describe)
 
     def tags(self, named: dict[str, Any]) -> list[str]:
-        """Returns the tag's text, and also what an f-string gives for the same arguments."""
+        """Returns the tag's text, and also what an f-string gives for the same arguments.
+
+        For a key, this is the tag of the entries that may have it as their true key.
+        """
+        if self._role == "key":
+            return [_keys.alias(self.native.format(named)[0])]
         text = _keys.check_tag(self.native.format(named)[0])
         plain = self.text.format_map(self._signature.defaults | named)
         # No invalidation can name a text of another size.
         return [text, plain] if 1 <= len(plain.encode()) <= _keys.TAG_BYTES_MAX else [text]
 
-    def relies_on_wrapper(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
-        """Returns whether a wrapper of unknown effect could give a field another value."""
-        signature = self._signature
-        if signature.knows_defaults and signature.knows_positions:
-            return False
-        by_position = dict(zip(signature.positional, args, strict=False))
-        if not self.parameters.issubset(named := by_position | kwargs):
-            return True
-        if signature.knows_positions or not (movable := self.parameters & by_position.keys()):
-            return False
-        following = signature.positional[len(args) :]
-        if following and following[0] not in kwargs and movable - {"self", "cls"}:
-            return True
-        texts = set()
-        for name, value in itertools.product(movable, args):
-            # Another argument may not suit the field, and then cannot have been meant for it.
+    def possible_tags(self, namings: Iterable[dict[str, Any]]) -> list[str]:
+        """Returns the tags for those ways to name the arguments that suit the fields."""
+        tags = []
+        for named in namings:
             with contextlib.suppress(Exception):
-                texts.add(self.native.format(named | {name: value})[0])
-        return len(texts) > 1
+                tags += self.tags(named)
+        return tags
+
+    def describe(self, arguments: dict[int | str, Any]) -> list[object]:
+        """Returns the texts of all that the fields could take from these arguments."""
+        texts: list[object] = []
+        for place, value in arguments.items():
+            paths: list[list[str]] = [[]] if _keys.has_key_type(value) else []
+            for path in paths + [it.attributes for it in self._fields if it.attributes]:
+                with contextlib.suppress(Exception):
+                    texts.append(
+                        (place, _keys.describe("", functools.reduce(getattr, path, value)))
+                    )
+        return texts
 
 
 def of_all_parameters(signature: Signature) -> str:
