@@ -11,7 +11,7 @@ import weakref
 import pytest
 
 import weft_mesh as weft
-from support import eventually, run
+from support import ROOT, eventually, run
 
 shared = weft.Cache("shared")
 
@@ -155,7 +155,8 @@ async def use() -> None:
     await Shop().stock(1)  # type: ignore[arg-type]
 """)
     # Strict mode reports an ignored error that does not occur.
-    result = run([sys.executable, "-m", "mypy", "--strict", "typed.py"], cwd=tmp_path)
+    methods = ROOT / "python/tests/fixtures/typed_methods.py"
+    result = run([sys.executable, "-m", "mypy", "--strict", "typed.py", methods], cwd=tmp_path)
     assert "Success" in result.stdout
 
 

@@ -5,7 +5,7 @@ import inspect
 import sys
 import types
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from . import _counts, _moved_keys, _native, _orm, _signatures, _templates, _transactions
 from ._blocks import Block
@@ -20,7 +20,9 @@ from ._values import MISSING
 P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")
-S = TypeVar("S")
+S = TypeVar("S", contravariant=True)
+T = TypeVar("T", covariant=True)
+_Takes = Callable[Concatenate[S, P], T]
 KeyFunction = Callable[..., Key]
 
 # With these, `inspect.iscoroutinefunction` and the frameworks that use it see the function's kind.
@@ -28,6 +30,14 @@ _FUNCTION_ATTRIBUTES = ("__code__", "__defaults__", "__kwdefaults__", "__globals
 _KEY_METHODS = ("key", "invalidate", "invalidate_async", "changing", "_change")
 # Whether `classmethod` lets the object below it bind itself.
 _CLASSMETHOD_BINDS = sys.version_info < (3, 13)
+
+
+class _OfClass(Protocol[S, P, T]):
+    def __call__(self, /, cls: S, *args: P.args, **kwargs: P.kwargs) -> T: ...
+
+
+class _OfSelf(Protocol[S, P, T]):
+    def __call__(_, /, self: S, *args: P.args, **kwargs: P.kwargs) -> T: ...  # noqa: N805
 
 
 class Cached(_native.Function, Generic[P, R]):
@@ -134,13 +144,25 @@ class Cached(_native.Function, Generic[P, R]):
 
         def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
+        # Type checkers ignore `classmethod` and `staticmethod` above an object, so the first
+        # parameter decides. They check less if its name does not, or if mypy has lost `Self`.
         @overload
-        def __get__(self, instance: None, owner: type | None = None, /) -> "Cached[P, R]": ...
+        def __get__(self: _OfClass[type[S], Q, T], it: Any, of: type[S], /) -> "Cached[Q, T]": ...
         @overload
-        def __get__(
-            self: "Cached[Concatenate[S, Q], R]", instance: S, owner: type | None = None, /
-        ) -> "Cached[Q, R]": ...
-        def __get__(self, instance: object, owner: type | None = None, /) -> Any: ...
+        def __get__(self: _OfClass[Any, Q, Any], it: Any, of: Any, /) -> "Cached[Q, Any]": ...
+        @overload
+        def __get__(self: _Takes[type[S], Q, T], it: Any, of: type[S], /) -> "Cached[..., T]": ...  # type: ignore[misc]
+        @overload
+        def __get__(self, it: None, of: Any = ..., /) -> "Cached[P, R]": ...
+        @overload
+        def __get__(self: _OfSelf[S, Q, T], it: S, of: Any = ..., /) -> "Cached[Q, T]": ...
+        @overload
+        def __get__(self: _OfSelf[Any, Q, Any], it: Any, of: Any, /) -> "Cached[Q, Any]": ...
+        @overload
+        def __get__(self: _Takes[S, Q, T], it: S, of: Any = ..., /) -> "Cached[..., T]": ...
+        @overload
+        def __get__(self, it: Any, of: Any = ..., /) -> "Cached[P, R]": ...
+        def __get__(self: Any, it: Any, of: Any = ..., /) -> Any: ...
 
     else:
 
@@ -346,7 +368,7 @@ class Cached(_native.Function, Generic[P, R]):
         if frame and frame.f_locals.get("__qualname__") == name.rpartition(".")[0]:
             self._awaits_class = "pydantic" in sys.modules
             if self._receiver not in (None, "self") and not _CLASSMETHOD_BINDS:
-                frame.f_locals[f"__weft_mesh_{id(self)}__"] = _ClassMethod(cast(Any, self))
+                frame.f_locals[f"__weft_mesh_{id(self)}__"] = _ClassMethod(self)  # type: ignore[arg-type]
 
 
 class _ClassMethod(classmethod):  # type: ignore[type-arg]

@@ -78,9 +78,12 @@ class Signature:
         """Returns the other arguments that a wrapper may move to the `used` parameters."""
         if self.knows_positions or not used:
             return {}
-        kept = [at for at, name in enumerate(self.positional) if name in (*used, "self", "cls")]
-        others: dict[int | str, Any] = {at: it for at, it in enumerate(args) if at not in kept}
-        others |= {name: it for name, it in kwargs.items() if name not in self.keywords}
+        others: dict[int | str, Any] = dict(enumerate(args))
+        for at, name in enumerate(self.positional):
+            if name in used or name in ("self", "cls"):
+                others.pop(at, None)
+        if kwargs:
+            others |= {name: it for name, it in kwargs.items() if name not in self.keywords}
         # An inserted argument needs a free position after the last one.
         following = self.positional[len(args) :]
         is_free = following[0] not in kwargs if following else self.has_args
