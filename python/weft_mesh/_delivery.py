@@ -109,7 +109,7 @@ def _confirm_siblings(peer: Peer) -> Wait[bool]:
         # checks keep the first record, because other threads may publish faster than it arrives.
         yield from finish(query := peer.acks(record, count, _SLICE_MIN_S))
         (record, slots), count, now = query.acks, 0, monotonic()
-        if awaited := {it for it in awaited if it[0] not in slots}:
+        if (awaited := {it for it in awaited if it[0] not in slots}) and record:
             awaited &= peer.siblings() - late.keys()
         if now >= deadline or not awaited:
             break
