@@ -38,7 +38,8 @@ def test_switch_leaves_the_orms_unchanged(tmp_path):
 
 @pytest.mark.parametrize("caching", ["on", "off"])
 @pytest.mark.parametrize(
-    "name", ["Session._identity_lookup", "Connection._handle_dbapi_exception", "instance_dict"]
+    "name",
+    ["Session._identity_lookup", "Connection._handle_dbapi_exception", "instance_dict", "__code__"],
 )
 def test_missing_private_method_turns_caching_off(tmp_path, name, caching):
     source = f"""{SOURCE}
@@ -46,6 +47,8 @@ def test_missing_private_method_turns_caching_off(tmp_path, name, caching):
     from sqlalchemy.orm.attributes import InstrumentedAttribute as Attribute
     if {name!r} == "instance_dict":
         Attribute.__get__ = (lambda get: lambda *args: get(*args))(Attribute.__get__)
+    elif {name!r} == "__code__":
+        Attribute.__get__ = __import__("functools").partial(Attribute.__get__)
     else:
         exec("del {name}")
     cache = weft.Cache("renamed")

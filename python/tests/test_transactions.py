@@ -126,6 +126,14 @@ def test_snapshot_keeps_results_in_a_later_cache_or_peer_to_itself(cache, new_ca
     asyncio.run(main())
 
 
+def test_snapshot_whose_own_results_are_replaced_causes_no_warning(new_cache, caplog):
+    with weft.snapshot():
+        cache = new_cache()
+        assert [cache.get_or_load(key, int) for key in range(200)] == [0] * 200
+    assert [cache.get_or_load(key, lambda: 1) for key in range(200)] == [1] * 200
+    assert not caplog.text
+
+
 @pytest.mark.parametrize("waits_in_snapshot", [False, True])
 def test_snapshot_shares_no_error(cache, waits_in_snapshot):
     entered, released = threading.Event(), threading.Event()

@@ -18,7 +18,7 @@ from ._rendezvous import DEFAULT_CLUSTER, Plan
 # A file with one of these describes another mesh, or cannot serve two agents.
 _RESERVED = ("name", "bind", "advertise", "seed", "key-file")
 # The agent warns of variables that it does not know.
-_PYTHON_VARIABLES = ("WEFT_RUNTIME_DIR", "WEFT_CACHING")
+_PYTHON_VARIABLES = ("WEFT_RUNTIME_DIR", "WEFT_CACHING", "WEFT_ORM_HOOKS")
 # An agent leaves within six seconds, unless it is frozen.
 _STOP_TIMEOUT_S = 8.0
 _PR_SET_PDEATHSIG = 1

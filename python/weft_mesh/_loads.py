@@ -216,6 +216,8 @@ class Miss:
         if (scope := reads.scope) and reads.snapshot and reads.snapshot is scope.snapshot:
             reservation = reads.snapshot.reserve_late(self._table, self._key) or flight.own
             owner, is_scoped = owner ^ scope.mask(), True
+            # Another transaction will replace the entry, which is no fault of the program.
+            self._table.count_collision(-1)
         kind = (isinstance(stored, Copies), reads.is_independent, is_scoped)
         if reservation and reservation.fill(stored, owner, self._tags, self._producer.ttl, kind):
             return None

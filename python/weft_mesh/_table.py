@@ -68,9 +68,9 @@ class Table:
             flights = state.flights.setdefault(self.store, {})
         return flights
 
-    def count_collision(self) -> None:
+    def count_collision(self, count: int = 1) -> None:
         """Counts a miss of a key that has the result of a different call."""
-        self._collisions += 1
+        self._collisions += count
         if self._collisions == _COLLISIONS_MAX:
             warn_once(
                 f"different calls have one key in the cache {self.name!r}, and replace each "

@@ -34,13 +34,21 @@ def install() -> bool:
                 f"the transactions of {package} {version} are not tracked; upgrade it, or put them "
                 "in `changing` and `snapshot` blocks"
             )
-        # Tools that bundle applications find only literal imports.
-        elif module == "django.db":
-            from . import django  # noqa: F401
-        elif module == "sqlalchemy.engine":
-            from . import sqlalchemy  # noqa: F401
         else:
-            from . import sqlalchemy_sessions  # noqa: F401
+            try:
+                _import_hooks(module)
+            except (AttributeError, ImportError) as error:
+                wrapping.expect(False, getattr(error, "name", None) or module)
+            _tracked.append(module)
         _untracked.pop(module, None)
-        _tracked.append(module)
     return len(_tracked) > count
+
+
+def _import_hooks(module: str) -> None:
+    # Tools that bundle applications find only literal imports.
+    if module == "django.db":
+        from . import django  # noqa: F401
+    elif module == "sqlalchemy.engine":
+        from . import sqlalchemy  # noqa: F401
+    else:
+        from . import sqlalchemy_sessions  # noqa: F401

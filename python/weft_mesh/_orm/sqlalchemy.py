@@ -139,6 +139,11 @@ def has_old_rows(session: Session) -> bool:
     return not session.expire_on_commit and len(session.identity_map) > 0
 
 
+def has_changed_rows(session: Session) -> bool:
+    """Like `bool(session.dirty)`, which would copy the set."""
+    return bool(getattr(session.identity_map, "_modified", ()))
+
+
 def remember(reference: weakref.ref[Any]) -> None:
     """Records that the caller has created or used a connection or session."""
     if reference not in (recent := _recent.get()):
@@ -178,7 +183,7 @@ def _active(owner: Connection | Session) -> list[Transaction]:
     elif owner.in_transaction():
         own = transaction_of(owner)
         # Queries return objects with the changes that have not been flushed yet.
-        if own.has_written or owner.identity_map.check_modified() or owner.new or owner.deleted:
+        if own.has_written or has_changed_rows(owner) or owner.new or owner.deleted:
             own.write()
         found = [own, *(it for it in own.members if not it.is_autocommit)]
     else:

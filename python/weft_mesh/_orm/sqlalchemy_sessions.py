@@ -20,6 +20,7 @@ from . import wrapping
 from .sqlalchemy import (
     STATE,
     OfSession,
+    has_changed_rows,
     has_old_rows,
     is_adopting_current_rows,
     remember,
@@ -84,8 +85,8 @@ def _end(session: Session, ended: SessionTransaction) -> None:
 def _adopt(session: Session, row: object) -> None:
     if not is_adopting_current_rows.get():
         transaction_of(session).foreign_tables |= set(_tables_of(row))
-    if session.identity_map.check_modified():
-        use_session(session)
+    if has_changed_rows(session):
+        _change(session)
 
 
 # The transaction may begin in a child task or thread, whose context its parent does not see.
@@ -125,6 +126,9 @@ class _Modified(set[Any]):
         set.add(self, state)
         if session := state.session:
             _change(session)
+
+
+expect(hasattr(IdentityMap(), "_modified"), "IdentityMap._modified")
 
 
 @around(IdentityMap, "__init__")
@@ -176,8 +180,6 @@ if wrapping.is_enabled:
     event.listen(Session, "after_transaction_end", _end)
     event.listen(Session, "detached_to_persistent", _adopt)
     event.listen(Session, "transient_to_pending", _change)
-    _modified_names = IdentityMap.check_modified.__code__.co_names
-    expect("_modified" in _modified_names, "IdentityMap._modified")
     _getter_names = InstrumentedAttribute.__get__.__code__.co_names
     if expect("instance_dict" in _getter_names and _getters[False], "attributes.instance_dict"):
         load_hooks.append(_watch_reads)
