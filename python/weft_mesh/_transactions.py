@@ -14,8 +14,8 @@ from . import _native, _peer
 from ._native import MeshError, Peer
 from ._snapshots import Snapshot
 from ._table import Change, sequence, warn_once
-from ._values import PLAIN_TYPES
 
+PLAIN_TYPES = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
 # The invalidations that one transaction keeps. Beyond this, it empties their caches instead.
 PENDING_MAX = 10_000
 # An invalidation of this age, or of a quarter of `repeat_after`, is announced again at the commit.

@@ -1,12 +1,14 @@
 """Decides whether and how a result can be stored."""
 
+import functools
 import itertools
 import operator
 import types
-from collections.abc import Callable
 from typing import Any
 
+from . import _copies
 from ._table import warn_once
+from ._transactions import PLAIN_TYPES
 
 MISSING: Any = object()
 
@@ -14,39 +16,47 @@ MISSING: Any = object()
 _REFUSED = (types.GeneratorType, types.AsyncGeneratorType, types.CoroutineType, map, filter, zip)
 _TEMPORARY_FILE = "_TemporaryFileWrapper"
 _READERS = ("__next__", "__anext__", "fetchall")
-PLAIN_TYPES = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
 
 
-class Copies:
+class Copies(functools.partial[Any]):
     """A stored result of which each hit gets a copy. The hit calls it with its own arguments."""
 
-    __slots__ = ("_data", "_decode")
 
-    def __init__(self, decode: Callable[[bytes], object], data: bytes) -> None:
-        self._decode, self._data = decode, data
+def encode(
+    key: str, value: object, *, copy: bool | None, load: _copies.Load | None = None
+) -> object:
+    """Returns what to store for a value, or MISSING. Raises TypeError if it cannot be cached.
 
-    def __call__(self, _instance: object, _args: object, _kwargs: object) -> object:
-        return self._decode(self._data)
+    Without a `load`, the value comes from a store that has pickled it.
+    """
+    is_lazy = hasattr(type(value), "_fetch_all") and getattr(value, "_result_cache", ()) is None
+    if is_lazy and not copy:
+        warn_once(
+            "a cached QuerySet has not been evaluated, so all callers get the rows that the "
+            "first reader's transaction sees; return `list(queryset)`"
+        )
+    try:
+        if copy is not False and load and _copies.needs_copies(value):
+            return Copies(_copies.prepare(value, load, is_deep=bool(copy)))
+    except Exception as error:  # noqa: BLE001 - copying can run the application's code
+        warn_once(f"a {type(value).__name__} is not cached, as it cannot be copied: {error}")
+        return MISSING
+    return _encode_other(key, value, copy)
 
 
-def encode(key: str, value: object, *, copy: bool | None) -> object:
-    """Returns what to store for a value, or MISSING. Raises TypeError if it cannot be cached."""
+def _encode_other(key: str, value: object, copy: bool | None) -> object:
     is_single_use = type(value) not in PLAIN_TYPES and _is_single_use(value)
     if copy:
         import pickle  # Most workers do not need it.
 
         try:
-            return Copies(pickle.loads, pickle.dumps(value, pickle.HIGHEST_PROTOCOL))
+            data = pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
+            return Copies(lambda *_: pickle.loads(data))
         except (pickle.PicklingError, AttributeError, TypeError) as error:
             if not is_single_use:
                 message = f"cannot copy the value for the key {key[:80]!r}: {error}"
                 raise TypeError(message) from error
     if not is_single_use:
-        if hasattr(type(value), "_fetch_all") and getattr(value, "_result_cache", ()) is None:
-            warn_once(
-                "a cached QuerySet has not been evaluated, so all callers get the rows that the "
-                "first reader's transaction sees; return `list(queryset)`"
-            )
         return value
     kind = type(value).__name__
     # Programs share these on purpose. A temporary file lasts only as long as its object.
