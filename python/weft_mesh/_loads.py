@@ -9,10 +9,12 @@ The result or error of a load in an older transaction reaches others only throug
 """
 
 import contextlib
+import functools
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from . import _native, _orm, _peer, _reads, _references, _sources, _transactions
+from ._copies import Load
 from ._counts import Counts, Outcome, Reason
 from ._flights import Flight
 from ._keys import check_key
@@ -119,9 +121,11 @@ class Miss:
         """Finds the load's sessions and connections, and counts the call when it ends."""
         _orm.install()
         call, self._is_keyed, self._is_independent = self._call, False, False
+        self._args = self._args if call else (loader,)
         given = [*call.args, *call.kwargs.values()] if call else [*_references.bound_to(loader)]
         _sources.report_transactions(loader, given)
         self._inputs = given
+        self._load = Load(given, functools.partial(self._table.store.contains, self._key))
         if _orm.is_tracking():
             self._inputs, has_database = _sources.inputs(self._producer, loader, given)
             self._is_keyed = not has_database and (
@@ -198,7 +202,7 @@ class Miss:
         # The loader may have imported an ORM, whose statements nothing has seen.
         flight.reads.finish(self._table, is_complete=not _orm.install())
         self._is_independent = flight.reads.is_independent
-        flight.stored = encode(self._key, value, copy=self._producer.copy)
+        flight.stored = encode(self._key, value, copy=self._producer.copy, load=self._load)
         flight.is_private = flight.stored is MISSING
         if not (reason := self._store(flight)):
             self._producer.counts.add("fills")
@@ -225,7 +229,7 @@ class Miss:
 
     def _checked(self, value: object) -> object:
         """Rejects the same values as a fill would, so that errors do not depend on the mesh."""
-        encode(self._key, value, copy=self._producer.copy)
+        encode(self._key, value, copy=bool(self._producer.copy), load=self._load)
         return value
 
     def _outcome(self, flight: Flight) -> Any:
