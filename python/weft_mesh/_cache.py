@@ -115,7 +115,7 @@ class Cache:
         but not stored.
         """
         text, variant = describe("key", key)
-        value: R = self._table.store.get(text, variant, MISSING)
+        value: R = self._table.store.get(text, variant, MISSING, (loader,))
         if value is MISSING:
             value = Miss(self._producer, text, variant, _tag_texts(tags)).load(loader)
         return value
@@ -125,7 +125,7 @@ class Cache:
     ) -> R:
         """Like `get_or_load`. Cancelling one caller does not affect the others."""
         text, variant = describe("key", key)
-        value: R = self._table.store.get(text, variant, MISSING)
+        value: R = self._table.store.get(text, variant, MISSING, (loader,))
         if value is MISSING:
             value = await Miss(self._producer, text, variant, _tag_texts(tags)).load_async(loader)
         return value
