@@ -116,7 +116,7 @@ class Flight:
 
     async def wait_async(self, waiter: "Flight") -> None:
         """Like `wait`. The flight may belong to another thread or event loop."""
-        import asyncio  # See `_async`.
+        import asyncio  # See `_waits.run_async`.
 
         loop, event = asyncio.get_running_loop(), asyncio.Event()
         with self._waking(waiter, lambda: loop.call_soon_threadsafe(event.set)):

@@ -12,7 +12,6 @@ from types import BuiltinFunctionType
 from typing import TypeVar, cast
 
 from . import _native
-from ._async import to_thread
 from ._native import Pending, monotonic
 
 R = TypeVar("R")
@@ -62,7 +61,7 @@ def run(wait: Wait[R]) -> R:
 
 async def run_async(wait: Wait[R]) -> R:
     """Runs a wait in this task."""
-    import asyncio  # See `_async`.
+    import asyncio  # A synchronous worker saves several megabytes without it.
 
     while True:
         try:
@@ -74,7 +73,7 @@ async def run_async(wait: Wait[R]) -> R:
             await asyncio.tasks.sleep(seconds)
         else:
             # A frozen clock stops the event loop's timers.
-            await to_thread(_native.sleep, seconds)
+            await asyncio.to_thread(_native.sleep, seconds)
 
 
 def _cooperative_sleep() -> Callable[[float], object] | None:
