@@ -8,7 +8,8 @@ Two calls thus share a copy exactly if they share an entry in the store.
 import contextlib
 import functools
 from collections.abc import Callable, Iterable, Iterator, Set
-from typing import Any
+from inspect import ismethod
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
@@ -26,6 +27,11 @@ from . import _config
 from ._commit import defer
 from ._shared import Shared, seconds_until
 
+if TYPE_CHECKING:
+    from ._redis import Commands
+
+_Method = TypeVar("_Method", bound=Callable[..., Any])
+
 # These are stored as they are. Each hit on another value gets a copy.
 _IMMUTABLE = frozenset({type(None), bool, int, float, str})
 # Keeps the lifetime of a copy without a deadline or TTL within the range of the clock.
@@ -35,6 +41,19 @@ _PROBE_KEY = "weft-probe"
 
 # The tables whose store has failed a write of this process, and has not passed a probe since.
 _suspects: set[Table] = set()
+
+
+def _extensible(method: _Method) -> _Method:
+    """Forwards a call that has more arguments than Django's API, if django-redis is the store."""
+    names = method.__code__.co_varnames[1 : method.__code__.co_argcount]
+
+    @functools.wraps(method)
+    def call(self: "NearCache", /, *args: Any, **kwargs: Any) -> Any:
+        if self._shared.is_django_redis and (len(args) > len(names) or kwargs.keys() - names):
+            return self._commands.call(method.__name__, *args, **kwargs)
+        return method(self, *args, **kwargs)
+
+    return cast(_Method, call)
 
 
 class NearCache(BaseCache):
@@ -55,6 +74,8 @@ class NearCache(BaseCache):
         self._table = _config.table_of(location, params.get("OPTIONS", {}))
         super().__init__({"TIMEOUT": store.default_timeout, "VERSION": store.version} | params)
         self._location, self._shared = location, Shared(store)
+        if self._shared.is_django_redis:
+            _forward_attributes(cast(type, type(store)))
         self._has_replicas = _config.has_replicas(location, store, self._table)
         # Only a table takes part in the caller's transaction.
         copies = self._table.store
@@ -70,16 +91,22 @@ class NearCache(BaseCache):
         if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
             self._store.validate_key(key)
 
-    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        value = self._copy(key, version)
-        return self._fetch([key], version).get(key, default) if value is MISSING else value
+    def get(
+        self, key: Any, default: Any = None, version: int | None = None, client: Any = None
+    ) -> Any:
+        value = self._copy(key, version) if client is None else MISSING
+        return self._fetch([key], version, client).get(key, default) if value is MISSING else value
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         if (value := self._copy(key, version)) is not MISSING:
             return value
         return (await sync_to_async(self._fetch)([key], version)).get(key, default)
 
-    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+    def get_many(
+        self, keys: Iterable[Any], version: int | None = None, client: Any = None
+    ) -> dict[Any, Any]:
+        if client is not None:
+            return self._fetch(list(keys), version, client)
         values = {key: self._copy(key, version) for key in keys}
         if missed := [key for key, value in values.items() if value is MISSING]:
             values |= self._fetch(missed, version)
@@ -91,27 +118,29 @@ class NearCache(BaseCache):
             values |= await sync_to_async(self._fetch)(missed, version)
         return {key: value for key, value in values.items() if value is not MISSING}
 
-    def has_key(self, key: Any, version: int | None = None) -> bool:
+    def has_key(self, key: Any, version: int | None = None, client: Any = None) -> bool:
         name, version, slot = self._locate(key, version)
-        is_copied = self._lookup(slot, ANY_OWNER, MISSING) is not MISSING
-        return is_copied or self._store.has_key(name, version=version)
+        is_copied = client is None and self._lookup(slot, ANY_OWNER, MISSING) is not MISSING
+        return is_copied or self._store.has_key(name, version=version, **_options(client))
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
         name, version, slot = self._locate(key, version)
         is_copied = self._lookup(slot, ANY_OWNER, MISSING) is not MISSING
         return is_copied or await sync_to_async(self._store.has_key)(name, version=version)
 
+    @_extensible
     def set(
         self,
         key: Any,
         value: Any,
         timeout: float | None = DEFAULT_TIMEOUT,
         version: int | None = None,
-    ) -> None:
+    ) -> Any:
         name, version, slot = self._locate(key, version)
         with self._changing([slot]):
-            self._shared.set(name, value, self._timeout(timeout), version)
+            return self._shared.set(name, value, self._timeout(timeout), version)
 
+    @_extensible
     def add(
         self,
         key: Any,
@@ -125,6 +154,7 @@ class NearCache(BaseCache):
                 changes.clear()
         return is_added
 
+    @_extensible
     def touch(
         self, key: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None
     ) -> bool:
@@ -132,6 +162,7 @@ class NearCache(BaseCache):
         with self._changing([slot]):
             return self._shared.touch(name, self._timeout(timeout), version)
 
+    @_extensible
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         name, version, slot = self._locate(key, version)
         with self._changing([slot]):
@@ -142,23 +173,33 @@ class NearCache(BaseCache):
             self._shared.set(name, value, self.default_timeout, version)
             return value
 
+    decr = _extensible(BaseCache.decr)
+
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         return await sync_to_async(self.incr)(key, delta, version)
 
-    def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        version = self.version if version is None else version
-        self.set(key, self._read_existing(key, version), version=version + delta)
-        self.delete(key, version)
+    def incr_version(
+        self, key: Any, delta: int = 1, version: int | None = None, client: Any = None
+    ) -> int:
+        version, options = self.version if version is None else version, _options(client)
+        value = self._read_existing(key, version, **options)
+        # Unlike Django's backends, django-redis keeps the timeout.
+        keeps = self._shared.is_django_redis
+        timeout = self._commands.call("ttl", key, version, **options) if keeps else DEFAULT_TIMEOUT
+        self.set(key, value, timeout, version + delta, **options)
+        self.delete(key, version, **options)
         return version + delta
 
     async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         return await sync_to_async(self.incr_version)(key, delta, version)
 
+    @_extensible
     def delete(self, key: Any, version: int | None = None) -> bool:
         name, version, slot = self._locate(key, version)
         with self._changing([slot]):
             return self._shared.delete(name, version)
 
+    @_extensible
     def set_many(
         self,
         data: dict[Any, Any],
@@ -181,11 +222,13 @@ class NearCache(BaseCache):
     ) -> list[Any]:
         return await sync_to_async(self.set_many)(data, timeout, version)
 
-    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+    @_extensible
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> Any:
         names, version, slots = self._locate_many(keys, version)
-        if names:
-            with self._changing(slots.values()):
-                self._shared.delete_many(names.values(), version)
+        if not names:
+            return 0 if self._shared.is_django_redis else None
+        with self._changing(slots.values()):
+            return self._shared.delete_many(names.values(), version)
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         await sync_to_async(self.delete_many)(keys, version)
@@ -199,6 +242,12 @@ class NearCache(BaseCache):
 
     async def aclose(self, **kwargs: Any) -> None:
         await sync_to_async(self.close)(**kwargs)
+
+    @property
+    def _commands(self) -> "Commands":
+        from ._redis import Commands  # It imports django-redis.
+
+        return Commands(self, self._store, self._renames, self._has_replicas, self._changing)
 
     def _locate(self, key: Any, version: int | None) -> tuple[Any, int, str]:
         """Returns the name, the version and the slot of a key."""
@@ -225,21 +274,21 @@ class NearCache(BaseCache):
         """Returns the value of the local copy, or MISSING."""
         return self._lookup(self._locate(key, version)[2], ANY_OWNER, MISSING)
 
-    def _read_existing(self, key: Any, version: int) -> Any:
+    def _read_existing(self, key: Any, version: int, **options: Any) -> Any:
         """Reads for a write, which must not be based on a copy whose invalidation is in flight."""
-        value = self._store.get(self._locate(key, version)[0], MISSING, version=version)
+        value = self._store.get(self._locate(key, version)[0], MISSING, version=version, **options)
         if value is MISSING:
             raise ValueError(f"Key '{key}' not found")
         return value
 
-    def _fetch(self, keys: list[Any], version: int | None) -> dict[Any, Any]:
+    def _fetch(self, keys: list[Any], version: int | None, client: Any = None) -> dict[Any, Any]:
         """Reads from the store, and keeps the copies that no invalidation has overtaken."""
         names, version, slots = self._locate_many(keys, version)
-        reserve = self._reserver()
+        reserve = self._reserver() if client is None else None
         reservations = {
             key: reserve(slot) for key, slot in slots.items() if reserve and _fits(slot)
         }
-        found = self._shared.get_many(names.values(), version)
+        found = self._shared.get_many(names.values(), version, **_options(client))
         for key, reservation in reservations.items():
             if reservation and names[key] in found:
                 self._fill(reservation, slots[key], *found[names[key]])
@@ -320,9 +369,34 @@ class NearCache(BaseCache):
         return {self._table, *_config.tables_over(self._location, NearCache)}
 
 
+class _Forwarded:
+    """An attribute that only django-redis has. A `__getattr__` would slow every hit by a sixth."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, near: NearCache | None, owner: type) -> Any:
+        if near is None or not near._shared.is_django_redis:
+            raise AttributeError(f"{owner.__name__!r} object has no attribute {self._name!r}")
+        found = getattr(near._store, self._name)
+        return functools.partial(near._commands.call, self._name) if ismethod(found) else found
+
+
+@functools.cache
+def _forward_attributes(backend: type) -> None:
+    for name in set(dir(backend)).difference(dir(NearCache)):
+        if not name.startswith("_"):
+            setattr(NearCache, name, _Forwarded(name))
+
+
 def _publish(changes: list[Change], *, is_in_doubt: bool = False) -> None:
     if peers := [change.publish(is_in_doubt=is_in_doubt) for change in changes]:
         _peer.hand_over(peers[-1])
+
+
+def _options(client: Any) -> dict[str, Any]:
+    """Only django-redis takes a client, whose server may differ from that of the copies."""
+    return {} if client is None else {"client": client}
 
 
 def _fits(slot: str) -> bool:

@@ -13,7 +13,8 @@ removed by the invalidation that follows them.
 import contextlib
 import hashlib
 import re
-from collections.abc import Collection, Iterator
+import sys
+from collections.abc import Callable, Collection, Iterator
 from time import time
 from typing import Any
 
@@ -33,6 +34,7 @@ _REVOKED = 0.0
 # Leaves room for the digest and the store's prefix within Memcached's limit of 250.
 _STEM_LENGTH_MAX = 100
 _UNPORTABLE = re.compile(r"[^!-~]")
+COMPANION_SUFFIX = re.compile(":weft-deadline:[0-9a-f]{24}")
 
 
 class Shared:
@@ -42,25 +44,29 @@ class Shared:
         self._store = store
         # Its `set_many` is a transaction, which needs no check.
         self._is_redis = isinstance(store, RedisCache)
+        module = sys.modules.get("django_redis.cache")
+        self.is_django_redis = module is not None and isinstance(store, module.RedisCache)
 
-    def get_many(self, keys: Collection[Any], version: int) -> dict[Any, tuple[Any, float]]:
+    def get_many(
+        self, keys: Collection[Any], version: int, **options: Any
+    ) -> dict[Any, tuple[Any, float]]:
         """Returns each value that exists, with the deadline for its copies."""
-        companions = {key: _companion(key) for key in keys}
-        found = self._store.get_many([*companions.values(), *keys], version=version)
+        companions = {key: companion_of(key) for key in keys}
+        found = self._store.get_many([*companions.values(), *keys], version=version, **options)
         return {
             key: (found[key], _parse(found.get(companions[key]))) for key in keys if key in found
         }
 
-    def set(self, key: Any, value: Any, timeout: float | None, version: int) -> None:
+    def set(self, key: Any, value: Any, timeout: float | None, version: int) -> Any:
         if self._is_redis:
             self.set_many({key: value}, timeout, version)
-        else:
-            with self._expiring([key], timeout, version):
-                self._store.set(key, value, timeout, version=version)
+            return None
+        with self._expiring([key], timeout, version):
+            return self._store.set(key, value, timeout, version=version)
 
     def set_many(self, data: dict[Any, Any], timeout: float | None, version: int) -> list[Any]:
         if self._is_redis:
-            companions = dict.fromkeys(map(_companion, data), _deadline(timeout))
+            companions = dict.fromkeys(map(companion_of, data), _deadline(timeout))
             return self._store.set_many(companions | data, timeout, version=version)
         with self._expiring(data, timeout, version):
             failed = self._store.set_many(data, timeout, version=version) or []
@@ -69,9 +75,9 @@ class Shared:
 
     def add(self, key: Any, value: Any, timeout: float | None, version: int) -> bool:
         """Writes the value first, so that a refusal leaves the existing companion alone."""
-        deadline, companion = _deadline(timeout), _companion(key)
-        if not self._store.add(key, value, timeout, version=version):
-            return False
+        deadline, companion = _deadline(timeout), companion_of(key)
+        if not (is_added := self._store.add(key, value, timeout, version=version)):
+            return is_added
         # A companion that outlived its value would keep the next `add` from writing its own.
         if timeout is not None and timeout > _MARGIN_S:
             timeout -= _MARGIN_S
@@ -83,8 +89,7 @@ class Shared:
         with self._expiring([key], timeout, version):
             is_touched = self._store.touch(key, timeout, version=version)
         # Redis also returns False for a key that already has no timeout.
-        may_exist = self._is_redis and timeout is None
-        if not (is_touched or (may_exist and self._store.has_key(key, version=version))):
+        if not (is_touched or (timeout is None and self._store.has_key(key, version=version))):
             self._forget([key], version)
         return is_touched
 
@@ -92,15 +97,36 @@ class Shared:
         self._forget([key], version)
         return self._store.delete(key, version=version)
 
-    def delete_many(self, keys: Collection[Any], version: int) -> None:
-        self._store.delete_many([*map(_companion, keys), *keys], version=version)
+    def delete_many(self, keys: Collection[Any], version: int) -> Any:
+        if not self.is_django_redis:
+            return self._store.delete_many([*map(companion_of, keys), *keys], version=version)
+        # It returns a count, which must not include the companions.
+        self._forget(keys, version)
+        return self._store.delete_many(keys, version=version)
+
+    def rewrite(
+        self, companions: dict[str, str], write: Callable[[], Any], *, is_restored: bool
+    ) -> Any:
+        """Runs a write of django-redis whose effect on the timeouts of some slots is unknown."""
+        store: Any = self._store
+        store.delete_many(companions.values())
+        result = write()
+        # The write has succeeded, and a value without a companion only loses its copies.
+        with contextlib.suppress(Exception):
+            for slot, companion in companions.items() if is_restored else ():
+                timeout = _seconds(store.pttl(slot))
+                store.set(companion, deadline := _deadline(timeout), timeout)
+                # A concurrent writer may have checked the companion before this one was written.
+                if _deadline(_seconds(store.pttl(slot))) < deadline - _CONCURRENCY_S:
+                    store.set(companion, _REVOKED, timeout)
+        return result
 
     @contextlib.contextmanager
     def _expiring(
         self, keys: Collection[Any], timeout: float | None, version: int
     ) -> Iterator[None]:
         """Surrounds a write that gives the keys a new timeout."""
-        deadline, companions = _deadline(timeout), [_companion(key) for key in keys]
+        deadline, companions = _deadline(timeout), [companion_of(key) for key in keys]
         try:
             self._store.set_many(dict.fromkeys(companions, deadline), timeout, version=version)
             yield
@@ -121,7 +147,7 @@ class Shared:
 
     def _forget(self, keys: Collection[Any], version: int) -> None:
         if keys:
-            self._store.delete_many([_companion(key) for key in keys], version=version)
+            self._store.delete_many([companion_of(key) for key in keys], version=version)
 
 
 def seconds_until(deadline: float) -> float:
@@ -133,11 +159,15 @@ def _deadline(timeout: float | None) -> float:
     return _NEVER if timeout is None else time() + int(timeout) - _MARGIN_S
 
 
+def _seconds(milliseconds: int | None) -> float | None:
+    return None if milliseconds is None else milliseconds / 1000
+
+
 def _parse(companion: object) -> float:
     return companion if isinstance(companion, float) else _REVOKED
 
 
-def _companion(key: object) -> str:
+def companion_of(key: object) -> str:
     """Returns a key that sorts next to `key`, because DatabaseCache culls in key order."""
     text = str(key)
     digest = hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=12).hexdigest()
