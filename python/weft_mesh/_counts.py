@@ -19,6 +19,10 @@ Reason = Literal[
     "invalidated",
     "error",
     "value",
+    "absent",
+    "deadline",
+    "has_key",
+    "replica",
 ]
 
 # Like their caches, these last as long as the process.
