@@ -67,6 +67,9 @@ class _Application:
     failure: tuple[int, float, str] = (0, 0.0, "")
     hooked_pid: int = 0
     exiting_pid: int = 0
+    # Set by `weft_mesh.prometheus`. Each miss or bypass is a use.
+    on_use: Callable[[], None] = lambda: None
+    on_close: Callable[[], None] = lambda: None
 
 
 _app = _Application()
@@ -167,6 +170,7 @@ def close() -> None:
 
     This happens by itself at exit. Call it in a process that must fork without threads.
     """
+    _app.on_close()
     if not is_exiting():
         _counts.reset()
     if not (peer := _native.running_peer()):
@@ -207,6 +211,7 @@ def add_project(project: Path, cache: str | None = None) -> None:
 
 def may_cache() -> bool:
     """Returns False while caching is turned off, or the process is exiting."""
+    _app.on_use()
     return _apply_switch() and not is_exiting()
 
 
