@@ -116,7 +116,7 @@ def test_commands_match_the_bare_backend(near, alias, options):
         for step in range(900):
             call = random_command(rng)
             assert result_of(near, *call) == result_of(bare, *call), (step, call)
-        assert near._table.stats().hits > 10
+        assert near.stats().hits > 10
 
 
 def test_commands_of_django_match_the_bare_backend(near):

@@ -7,6 +7,7 @@ Two calls thus share a copy exactly if they share an entry in the store.
 
 import contextlib
 import functools
+import pickle
 from collections.abc import Callable, Iterable, Iterator, Set
 from inspect import ismethod
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -18,11 +19,12 @@ from django.db import connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from .. import _peer
+from .._counts import Reason, Stats
 from .._keys import KEY_BYTES_MAX
 from .._native import Reservation
 from .._orm.django import transaction_of
 from .._table import ANY_OWNER, Change, Table, warn_once
-from .._values import MISSING, Copies, encode
+from .._values import MISSING
 from . import _config
 from ._commit import defer
 from ._shared import Shared, seconds_until
@@ -32,12 +34,18 @@ if TYPE_CHECKING:
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 
-# These are stored as they are. Each hit on another value gets a copy.
+# These are stored as they are. Any other value is stored as its pickle, which is the only `bytes`.
 _IMMUTABLE = frozenset({type(None), bool, int, float, str})
+# To the table, a copy is not a `Copies`, not independent of transactions, and not scoped to one.
+_PLAIN = (False, False, False)
 # Keeps the lifetime of a copy without a deadline or TTL within the range of the clock.
 _LIFETIME_MAX_S = 365 * 86_400
 # Deleted to learn whether a store takes writes. It never has a value.
 _PROBE_KEY = "weft-probe"
+# The default of a read after which an absent key is added. Only the read after that is counted.
+_ADDS = object()
+# After each of this many fills, ten invalidated copies for each hit cause a warning.
+_REVIEW_FILLS = 200
 
 # The tables whose store has failed a write of this process, and has not passed a probe since.
 _suspects: set[Table] = set()
@@ -91,42 +99,77 @@ class NearCache(BaseCache):
         if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
             self._store.validate_key(key)
 
+    def stats(self) -> Stats:
+        """Returns this process's statistics. Each key that is read is a hit, a miss or a bypass."""
+        return self._table.stats()
+
     def get(
         self, key: Any, default: Any = None, version: int | None = None, client: Any = None
     ) -> Any:
-        value = self._copy(key, version) if client is None else MISSING
-        return self._fetch([key], version, client).get(key, default) if value is MISSING else value
+        if client is None:
+            # This is `_copy`, without the cost of a call.
+            stored = self._lookup(self._locate(key, version)[2], ANY_OWNER, MISSING)
+            if stored is not MISSING:
+                return pickle.loads(stored) if type(stored) is bytes else stored
+        return self._fetch([key], version, client, adds=default is _ADDS).get(key, default)
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         if (value := self._copy(key, version)) is not MISSING:
             return value
-        return (await sync_to_async(self._fetch)([key], version)).get(key, default)
+        found = await sync_to_async(self._fetch)([key], version, adds=default is _ADDS)
+        return found.get(key, default)
 
     def get_many(
         self, keys: Iterable[Any], version: int | None = None, client: Any = None
     ) -> dict[Any, Any]:
         if client is not None:
             return self._fetch(list(keys), version, client)
-        values = {key: self._copy(key, version) for key in keys}
-        if missed := [key for key, value in values.items() if value is MISSING]:
-            values |= self._fetch(missed, version)
-        return {key: value for key, value in values.items() if value is not MISSING}
+        values, missed = self._copies(keys, version)
+        return _present(values | self._fetch(missed, version)) if missed else values
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        values = {key: self._copy(key, version) for key in keys}
-        if missed := [key for key, value in values.items() if value is MISSING]:
-            values |= await sync_to_async(self._fetch)(missed, version)
-        return {key: value for key, value in values.items() if value is not MISSING}
+        values, missed = self._copies(keys, version)
+        if not missed:
+            return values
+        return _present(values | await sync_to_async(self._fetch)(missed, version))
 
     def has_key(self, key: Any, version: int | None = None, client: Any = None) -> bool:
         name, version, slot = self._locate(key, version)
         is_copied = client is None and self._lookup(slot, ANY_OWNER, MISSING) is not MISSING
-        return is_copied or self._store.has_key(name, version=version, **_options(client))
+        return is_copied or self._is_stored(name, version, client)
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
         name, version, slot = self._locate(key, version)
         is_copied = self._lookup(slot, ANY_OWNER, MISSING) is not MISSING
-        return is_copied or await sync_to_async(self._store.has_key)(name, version=version)
+        return is_copied or await sync_to_async(self._is_stored)(name, version, None)
+
+    def get_or_set(
+        self,
+        key: Any,
+        default: Any,
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> Any:
+        if (value := self.get(key, _ADDS, version=version)) is not _ADDS:
+            return value
+        with self._counting_errors(1):
+            value = default() if callable(default) else default
+            self.add(key, value, timeout=timeout, version=version)
+        return self.get(key, value, version=version)
+
+    async def aget_or_set(
+        self,
+        key: Any,
+        default: Any,
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> Any:
+        if (value := await self.aget(key, _ADDS, version=version)) is not _ADDS:
+            return value
+        with self._counting_errors(1):
+            value = default() if callable(default) else default
+            await self.aadd(key, value, timeout=timeout, version=version)
+        return await self.aget(key, value, version=version)
 
     @_extensible
     def set(
@@ -272,7 +315,18 @@ class NearCache(BaseCache):
 
     def _copy(self, key: Any, version: int | None) -> Any:
         """Returns the value of the local copy, or MISSING."""
-        return self._lookup(self._locate(key, version)[2], ANY_OWNER, MISSING)
+        stored = self._lookup(self._locate(key, version)[2], ANY_OWNER, MISSING)
+        return pickle.loads(stored) if type(stored) is bytes else stored
+
+    def _copies(self, keys: Iterable[Any], version: int | None) -> tuple[dict[Any, Any], list[Any]]:
+        """Returns the result of `_copy` for each distinct key, and the keys that have no copy."""
+        values, missed = {}, []
+        for key in keys:
+            if key not in values:
+                values[key] = value = self._copy(key, version)
+                if value is MISSING:
+                    missed.append(key)
+        return values, missed
 
     def _read_existing(self, key: Any, version: int, **options: Any) -> Any:
         """Reads for a write, which must not be based on a copy whose invalidation is in flight."""
@@ -281,53 +335,85 @@ class NearCache(BaseCache):
             raise ValueError(f"Key '{key}' not found")
         return value
 
-    def _fetch(self, keys: list[Any], version: int | None, client: Any = None) -> dict[Any, Any]:
+    def _is_stored(self, name: Any, version: int, client: Any) -> bool:
+        reserve, reason = self._reserver(client)
+        self._table.counts.add(
+            "misses" if reserve else "bypasses", "has_key" if reserve else reason
+        )
+        return self._store.has_key(name, version=version, **_options(client))
+
+    def _fetch(
+        self, keys: list[Any], version: int | None, client: Any = None, *, adds: bool = False
+    ) -> dict[Any, Any]:
         """Reads from the store, and keeps the copies that no invalidation has overtaken."""
         names, version, slots = self._locate_many(keys, version)
-        reserve = self._reserver() if client is None else None
-        reservations = {
-            key: reserve(slot) for key, slot in slots.items() if reserve and _fits(slot)
-        }
-        found = self._shared.get_many(names.values(), version, **_options(client))
-        for key, reservation in reservations.items():
-            if reservation and names[key] in found:
-                self._fill(reservation, slots[key], *found[names[key]])
+        (reserve, reason), counts = self._reserver(client), self._table.counts
+        reservations = {key: reserve(it) for key, it in slots.items() if reserve and _fits(it)}
+        with self._counting_errors(len(names)):
+            found = self._shared.get_many(names.values(), version, **_options(client))
+        for key, name in names.items() if found or not adds else ():
+            if key not in reservations:
+                counts.add("bypasses", "arguments" if reserve else reason)
+            elif name not in found:
+                counts.add("misses", "absent")
+            else:
+                counts.add("misses", self._fill(reservations[key], *found[name], reason))
         return {key: found[name][0] for key, name in names.items() if name in found}
 
-    def _reserver(self) -> Callable[[str], Reservation | None] | None:
-        """Returns the source of reservations for a read of the store, if it may be copied."""
+    def _reserver(self, client: Any) -> tuple[Callable[[str], Reservation | None] | None, Reason]:
+        """Returns the source of reservations, or None for a bypass, and the reason of a refusal."""
         table, connection = self._table, self._connection(for_write=False)
         if table.open() is None:
-            return None
+            return None, "joining" if _peer.may_cache() else "off"
+        if client is not None:
+            return None, "arguments"
         may_lag = self._has_replicas or connection is not self._connection(for_write=True)
         if may_lag and not table.options.repeat_after:
             warn_once(
                 f"NearCache keeps no copies of {self._location!r}, which reads from replicas; set "
                 "REPEAT_AFTER above their lag in its OPTIONS, or read from the primary"
             )
-            return None
+            return None, "replica"
         transaction = transaction_of(connection) if connection else None
         if transaction and transaction.snapshot:
             reserve = functools.partial(transaction.snapshot.reserve, table)
-            return None if transaction.has_written else reserve
-        return table.store.reserve
+            return (None, "transaction") if transaction.has_written else (reserve, "snapshot")
+        return table.store.reserve, "invalidated"
 
-    def _fill(self, reservation: Reservation, slot: str, value: Any, deadline: float) -> None:
+    def _fill(
+        self, reservation: Reservation | None, value: Any, deadline: float, refusal: Reason
+    ) -> Reason | None:
+        """Makes a copy, or returns why it cannot."""
         if seconds_until(deadline) <= 0:
-            return
+            return "deadline"
         try:
-            stored = encode(slot, value, copy=type(value) not in _IMMUTABLE)
-        except TypeError:
+            stored = value if type(value) in _IMMUTABLE else pickle.dumps(value, protocol=-1)
+        except (pickle.PicklingError, AttributeError, TypeError):
             # The store's serializer may support values that pickle does not.
-            stored = MISSING
-        if stored is MISSING:
-            return
-        limit = self._table.options.ttl or _LIFETIME_MAX_S
+            return "value"
+        table = self._table
         # Read again, because pickling a large value takes time.
-        if (seconds := min(seconds_until(deadline), limit)) > 0:
-            kind = (isinstance(stored, Copies), False, False)
-            if reservation.fill(stored, ANY_OWNER, [], seconds, kind):
-                self._table.counts.add("fills")
+        if (seconds := min(seconds_until(deadline), table.options.ttl or _LIFETIME_MAX_S)) <= 0:
+            return "deadline"
+        if not (reservation and reservation.fill(stored, ANY_OWNER, [], seconds, _PLAIN)):
+            return refusal
+        table.counts.add("fills")
+        is_due = table.counts.outcomes["fills"] % _REVIEW_FILLS == 0
+        if is_due and (stats := table.stats()).invalidated > _REVIEW_FILLS / 2 + 10 * stats.hits:
+            warn_once(
+                "most copies of a NearCache are invalidated before they are read, as its `stats()` "
+                f"show; give code that writes back what it reads the alias {self._location!r}"
+            )
+        return None
+
+    @contextlib.contextmanager
+    def _counting_errors(self, keys: int) -> Iterator[None]:
+        try:
+            yield
+        except BaseException:
+            for _ in range(keys):
+                self._table.counts.add("misses", "error")
+            raise
 
     def _connection(self, *, for_write: bool) -> BaseDatabaseWrapper | None:
         """Returns the store's connection, if the store is a table."""
@@ -397,6 +483,10 @@ def _publish(changes: list[Change], *, is_in_doubt: bool = False) -> None:
 def _options(client: Any) -> dict[str, Any]:
     """Only django-redis takes a client, whose server may differ from that of the copies."""
     return {} if client is None else {"client": client}
+
+
+def _present(values: dict[Any, Any]) -> dict[Any, Any]:
+    return {key: value for key, value in values.items() if value is not MISSING}
 
 
 def _fits(slot: str) -> bool:
