@@ -15,7 +15,7 @@ Item = dict[str, Any]
 # A `name`, a `kind` and any `default`.
 Parameter = dict[str, str]
 
-MODULES = ("weft_mesh", "weft_mesh.django", "weft_mesh.sqlalchemy")
+MODULES = ("weft_mesh", "weft_mesh.django", "weft_mesh.prometheus", "weft_mesh.sqlalchemy")
 _POSITIONAL = ("positional_only", "positional_or_keyword")
 _NAMED = ("keyword_only", "positional_or_keyword")
 
