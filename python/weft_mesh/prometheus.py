@@ -157,7 +157,7 @@ def _unused_file() -> Iterator[Any]:
                     yield file
                 return
             finally:
-                # A child that was forked meanwhile would otherwise keep the file for its lifetime.
+                # A child that is forked during the write would otherwise keep the file until it ends.
                 fcntl.flock(claim, fcntl.LOCK_UN)
     raise OSError(f"every file in {directory} is in use")
 

@@ -10,7 +10,7 @@ import functools
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Set
 from inspect import ismethod
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
@@ -27,10 +27,8 @@ from .._table import ANY_OWNER, Change, Table, warn_once
 from .._values import MISSING
 from . import _config
 from ._commit import defer
+from ._redis import Commands
 from ._shared import Shared, seconds_until
-
-if TYPE_CHECKING:
-    from ._redis import Commands
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 
@@ -144,11 +142,7 @@ class NearCache(BaseCache):
         return is_copied or await sync_to_async(self._is_stored)(name, version, None)
 
     def get_or_set(
-        self,
-        key: Any,
-        default: Any,
-        timeout: float | None = DEFAULT_TIMEOUT,
-        version: int | None = None,
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> Any:
         if (value := self.get(key, _ADDS, version=version)) is not _ADDS:
             return value
@@ -158,11 +152,7 @@ class NearCache(BaseCache):
         return self.get(key, value, version=version)
 
     async def aget_or_set(
-        self,
-        key: Any,
-        default: Any,
-        timeout: float | None = DEFAULT_TIMEOUT,
-        version: int | None = None,
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> Any:
         if (value := await self.aget(key, _ADDS, version=version)) is not _ADDS:
             return value
@@ -287,9 +277,7 @@ class NearCache(BaseCache):
         await sync_to_async(self.close)(**kwargs)
 
     @property
-    def _commands(self) -> "Commands":
-        from ._redis import Commands  # It imports django-redis.
-
+    def _commands(self) -> Commands:
         return Commands(self, self._store, self._renames, self._has_replicas, self._changing)
 
     def _locate(self, key: Any, version: int | None) -> tuple[Any, int, str]:
@@ -336,10 +324,8 @@ class NearCache(BaseCache):
         return value
 
     def _is_stored(self, name: Any, version: int, client: Any) -> bool:
-        reserve, reason = self._reserver(client)
-        self._table.counts.add(
-            "misses" if reserve else "bypasses", "has_key" if reserve else reason
-        )
+        (reserve, reason), add = self._reserver(client), self._table.counts.add
+        add("misses" if reserve else "bypasses", "has_key" if reserve else reason)
         return self._store.has_key(name, version=version, **_options(client))
 
     def _fetch(
@@ -377,7 +363,9 @@ class NearCache(BaseCache):
         transaction = transaction_of(connection) if connection else None
         if transaction and transaction.snapshot:
             reserve = functools.partial(transaction.snapshot.reserve, table)
-            return (None, "transaction") if transaction.has_written else (reserve, "snapshot")
+            return (
+                (None, "transaction") if transaction.may_have_written() else (reserve, "snapshot")
+            )
         return table.store.reserve, "invalidated"
 
     def _fill(

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from django.core.cache.backends.base import BaseCache
-from django_redis.util import CacheKey  # type: ignore[import-untyped]
 
 from ._shared import COMPANION_SUFFIX, Shared, companion_of
 
@@ -68,24 +67,24 @@ class Commands:
 
     def _replace_keys(self, given: dict[str, Any], parameter: str) -> dict[str, str]:
         """Replaces an argument's keys with their slots. Returns the companion of each slot."""
-        version = given.get(f"version_{parameter}", given.get("version"))
         argument, companions = given[parameter], {}
 
         def slot_of(key: Any) -> str:
-            slot, companions[slot] = self._locate(key, version, given.get("prefix"))
+            slot, companions[slot] = self._locate(key, given, parameter)
             return slot
 
         if parameter == "data":
             given[parameter] = {slot_of(key): value for key, value in argument.items()}
+        elif parameter == "keys":
+            given[parameter] = [slot_of(key) for key in argument]
         else:
-            given[parameter] = (
-                [*map(slot_of, argument)] if parameter == "keys" else slot_of(argument)
-            )
+            given[parameter] = slot_of(argument)
         return companions
 
-    def _locate(self, key: Any, version: int | None, prefix: str | None) -> tuple[str, str]:
+    def _locate(self, key: Any, given: dict[str, Any], parameter: str = "key") -> tuple[str, str]:
         """Returns the slots of a key and of its companion, in a type that the store keeps as is."""
-        near, make_key = self.near, self.store.client.make_key
+        near, make_key, prefix = self.near, self.store.client.make_key, given.get("prefix")
+        version = given.get(f"version_{parameter}", given.get("version"))
         version = near.version if version is None else version
         if self.renames and prefix is not None:
             key, prefix = near.key_func(key, prefix, version), None
@@ -95,9 +94,9 @@ class Commands:
 
     def _replace_pattern(self, given: dict[str, Any], parameter: str) -> tuple[str, str]:
         """Makes a pattern match slots. Returns the text before and after the key in each."""
-        slot, _ = self._locate(_PLACEHOLDER, given.get("version"), given.get("prefix"))
+        slot, _ = self._locate(_PLACEHOLDER, given)
         head, _, tail = slot.partition(_PLACEHOLDER)
-        given[parameter] = CacheKey(f"{glob.escape(head)}{given[parameter]}{glob.escape(tail)}")
+        given[parameter] = type(slot)(f"{glob.escape(head)}{given[parameter]}{glob.escape(tail)}")
         return head, tail
 
     def _list(self, given: dict[str, Any], run: Callable[[], Any]) -> Any:
@@ -113,22 +112,19 @@ class Commands:
     def _delete_pattern(self, given: dict[str, Any], run: Callable[[], Any]) -> Any:
         """Scans here, because a pattern can match a companion without its value, or the reverse."""
         head, tail = self._replace_pattern(given, "pattern")
-        client, chosen = self.store.client, given.get("client")
+        client, chosen, pattern = self.store.client, given.get("client"), given["pattern"]
         # The copies of evicted values must go too, and no scan finds those.
         with self.changing(None):
             try:
                 shards = getattr(client, "_serverdict", {}).values()
                 servers = [chosen] if chosen else shards or [client.get_client(write=True)]
                 size = given.get("itersize") or self.store._default_scan_itersize
-                found = {it for one in servers for it in one.scan_iter(given["pattern"], size)}
+                found = {it for one in servers for it in one.scan_iter(pattern, size)}
                 texts = [it.decode() if isinstance(it, bytes) else it for it in found]
             except Exception:  # noqa: BLE001
                 # The backend decides whether an outage raises an error.
                 return run()
-            slots = [CacheKey(it) for it in texts if not COMPANION_SUFFIX.search(it)]
+            slots = [type(pattern)(it) for it in texts if not COMPANION_SUFFIX.search(it)]
             keys = (it.removeprefix(head).removesuffix(tail) for it in slots)
-            companions = [
-                self._locate(it, given.get("version"), given.get("prefix"))[1] for it in keys
-            ]
-            self.store.delete_many(companions, client=chosen)
+            self.store.delete_many([self._locate(it, given)[1] for it in keys], client=chosen)
             return self.store.delete_many(slots, client=chosen)
