@@ -100,7 +100,7 @@ class _Writer:
         self._end.release()
 
     def _write(self) -> None:
-        if not (changed := dict(set(_samples()) - self._written.items())):
+        if not any((changed := dict(set(_samples()) - self._written.items())).values()):
             return
         try:
             with _unused_file() as file:
@@ -157,7 +157,7 @@ def _unused_file() -> Iterator[Any]:
                     yield file
                 return
             finally:
-                # A child that is forked during the write would otherwise keep the file until it ends.
+                # A child that is forked during the write would otherwise keep the lock.
                 fcntl.flock(claim, fcntl.LOCK_UN)
     raise OSError(f"every file in {directory} is in use")
 

@@ -27,7 +27,7 @@ from .._table import ANY_OWNER, Change, Table, warn_once
 from .._values import MISSING
 from . import _config
 from ._commit import defer
-from ._redis import Commands
+from ._redis import Commands, options_of
 from ._shared import Shared, seconds_until
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
@@ -73,6 +73,8 @@ class NearCache(BaseCache):
       effect of changes that publish no invalidation, such as direct writes to the store.
     - `MAX_STALENESS` and `REPEAT_AFTER`: see `Cache`. None by default.
     - `NAMESPACE`: the name in the mesh. `django.<LOCATION>` by default.
+
+    Over django-redis, it also has that backend's further methods and arguments.
     """
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
@@ -214,7 +216,7 @@ class NearCache(BaseCache):
     def incr_version(
         self, key: Any, delta: int = 1, version: int | None = None, client: Any = None
     ) -> int:
-        version, options = self.version if version is None else version, _options(client)
+        version, options = self.version if version is None else version, options_of(client)
         value = self._read_existing(key, version, **options)
         # Unlike Django's backends, django-redis keeps the timeout.
         keeps = self._shared.is_django_redis
@@ -326,7 +328,7 @@ class NearCache(BaseCache):
     def _is_stored(self, name: Any, version: int, client: Any) -> bool:
         (reserve, reason), add = self._reserver(client), self._table.counts.add
         add("misses" if reserve else "bypasses", "has_key" if reserve else reason)
-        return self._store.has_key(name, version=version, **_options(client))
+        return self._store.has_key(name, version=version, **options_of(client))
 
     def _fetch(
         self, keys: list[Any], version: int | None, client: Any = None, *, adds: bool = False
@@ -336,7 +338,7 @@ class NearCache(BaseCache):
         (reserve, reason), counts = self._reserver(client), self._table.counts
         reservations = {key: reserve(it) for key, it in slots.items() if reserve and _fits(it)}
         with self._counting_errors(len(names)):
-            found = self._shared.get_many(names.values(), version, **_options(client))
+            found = self._shared.get_many(names.values(), version, **options_of(client))
         for key, name in names.items() if found or not adds else ():
             if key not in reservations:
                 counts.add("bypasses", "arguments" if reserve else reason)
@@ -466,11 +468,6 @@ def _forward_attributes(backend: type) -> None:
 def _publish(changes: list[Change], *, is_in_doubt: bool = False) -> None:
     if peers := [change.publish(is_in_doubt=is_in_doubt) for change in changes]:
         _peer.hand_over(peers[-1])
-
-
-def _options(client: Any) -> dict[str, Any]:
-    """Only django-redis takes a client, whose server may differ from that of the copies."""
-    return {} if client is None else {"client": client}
 
 
 def _present(values: dict[Any, Any]) -> dict[Any, Any]:

@@ -126,5 +126,12 @@ class Commands:
                 return run()
             slots = [type(pattern)(it) for it in texts if not COMPANION_SUFFIX.search(it)]
             keys = (it.removeprefix(head).removesuffix(tail) for it in slots)
-            self.store.delete_many([self._locate(it, given)[1] for it in keys], client=chosen)
-            return self.store.delete_many(slots, client=chosen)
+            self.store.delete_many(
+                [self._locate(it, given)[1] for it in keys], **options_of(chosen)
+            )
+            return self.store.delete_many(slots, **options_of(chosen)) if slots else 0
+
+
+def options_of(client: Any) -> dict[str, Any]:
+    """Returns the arguments that select a client. Only django-redis accepts any."""
+    return {} if client is None else {"client": client}
