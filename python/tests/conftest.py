@@ -17,6 +17,8 @@ def _private_mesh(monkeypatch, tmp_path_factory):
     monkeypatch.setenv("WEFT_RUNTIME_DIR", str(tmp_path_factory.mktemp("run")))
     monkeypatch.setenv("WEFT_CLUSTER", "test")
     weft._table.warn_once.cache_clear()
+    # A test that imports `weft_mesh.prometheus` would start its thread in all later ones.
+    weft._peer._app.on_use = weft._peer._app.on_close = lambda: None
     yield
     weft.close()
     monkeypatch.undo()

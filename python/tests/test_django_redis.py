@@ -247,16 +247,6 @@ def test_pipeline_leaves_no_copy_of_the_value_that_it_will_replace(near):
     assert near.get("k") == "new"
 
 
-def test_client_argument_bypasses_the_copies(near):
-    near.set_many({"k": "near", "only": 1}), caches["bare"].set("k", "bare")
-    client = get_redis_connection("bare")
-    for _ in range(2):
-        assert near.get("k", client=client) == "bare"
-        assert near.get_many(["k", "only"], client=client) == {"k": "bare"}
-        assert not near.has_key("only", client=client)
-        assert near.get_many(["k", "only"]) == {"k": "near", "only": 1}
-
-
 # The sharded client warns of its own calls.
 @pytest.mark.filterwarnings("ignore:.* on sharded client should not specify client")
 @pytest.mark.parametrize("client", ["DefaultClient", "ShardClient"])

@@ -77,11 +77,7 @@ class Counts(_native.Hits):
         """Counts a call or a fill. With a reason, the call's result was not stored."""
         self.outcomes[outcome] += 1
         if reason:
-            self.refuse(reason)
-
-    def refuse(self, reason: Reason) -> None:
-        """Counts a result that was not stored."""
-        self.reasons[reason] += 1
+            self.reasons[reason] += 1
 
 
 def total(parts: Iterable[Counts]) -> dict[str, Any]:

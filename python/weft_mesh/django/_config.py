@@ -19,6 +19,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from .. import _cache, _project, _settings
+from .._orm.wrapping import require_hooks
 from .._table import Options, Table
 
 # The TTL is shorter than that of `Cache`, because a miss costs only one read of the store.
@@ -44,6 +45,8 @@ def store_of(alias: object, near_class: type) -> BaseCache:
     store = caches[alias]
     if isinstance(store, LocMemCache):
         raise _error(f"{alias!r} is a LocMemCache, which is separate in each process; {remedy}")
+    if isinstance(store, BaseDatabaseCache):
+        require_hooks()
     return store
 
 

@@ -27,7 +27,7 @@ from .._table import ANY_OWNER, Change, Table, warn_once
 from .._values import MISSING
 from . import _config
 from ._commit import defer
-from ._redis import Commands, options_of
+from ._redis import Commands
 from ._shared import Shared, seconds_until
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
@@ -74,7 +74,7 @@ class NearCache(BaseCache):
     - `MAX_STALENESS` and `REPEAT_AFTER`: see `Cache`. None by default.
     - `NAMESPACE`: the name in the mesh. `django.<LOCATION>` by default.
 
-    Over django-redis, it also has that backend's further methods and arguments.
+    Over django-redis, it also has that backend's further methods, and their arguments for writes.
     """
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
@@ -103,15 +103,10 @@ class NearCache(BaseCache):
         """Returns this process's statistics. Each key that is read is a hit, a miss or a bypass."""
         return self._table.stats()
 
-    def get(
-        self, key: Any, default: Any = None, version: int | None = None, client: Any = None
-    ) -> Any:
-        if client is None:
-            # This is `_copy`, without the cost of a call.
-            stored = self._lookup(self._locate(key, version)[2], ANY_OWNER, MISSING)
-            if stored is not MISSING:
-                return pickle.loads(stored) if type(stored) is bytes else stored
-        return self._fetch([key], version, client, adds=default is _ADDS).get(key, default)
+    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        if (value := self._copy(key, version)) is not MISSING:
+            return value
+        return self._fetch([key], version, adds=default is _ADDS).get(key, default)
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         if (value := self._copy(key, version)) is not MISSING:
@@ -119,29 +114,27 @@ class NearCache(BaseCache):
         found = await sync_to_async(self._fetch)([key], version, adds=default is _ADDS)
         return found.get(key, default)
 
-    def get_many(
-        self, keys: Iterable[Any], version: int | None = None, client: Any = None
-    ) -> dict[Any, Any]:
-        if client is not None:
-            return self._fetch(list(keys), version, client)
-        values, missed = self._copies(keys, version)
-        return _present(values | self._fetch(missed, version)) if missed else values
+    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        values = {key: self._copy(key, version) for key in dict.fromkeys(keys)}
+        if missed := [key for key, value in values.items() if value is MISSING]:
+            values |= self._fetch(missed, version)
+        return {key: value for key, value in values.items() if value is not MISSING}
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        values, missed = self._copies(keys, version)
-        if not missed:
-            return values
-        return _present(values | await sync_to_async(self._fetch)(missed, version))
+        values = {key: self._copy(key, version) for key in dict.fromkeys(keys)}
+        if missed := [key for key, value in values.items() if value is MISSING]:
+            values |= await sync_to_async(self._fetch)(missed, version)
+        return {key: value for key, value in values.items() if value is not MISSING}
 
-    def has_key(self, key: Any, version: int | None = None, client: Any = None) -> bool:
+    def has_key(self, key: Any, version: int | None = None) -> bool:
         name, version, slot = self._locate(key, version)
-        is_copied = client is None and self._lookup(slot, ANY_OWNER, MISSING) is not MISSING
-        return is_copied or self._is_stored(name, version, client)
+        is_copied = self._lookup(slot, ANY_OWNER, MISSING) is not MISSING
+        return is_copied or self._is_stored(name, version)
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
         name, version, slot = self._locate(key, version)
         is_copied = self._lookup(slot, ANY_OWNER, MISSING) is not MISSING
-        return is_copied or await sync_to_async(self._is_stored)(name, version, None)
+        return is_copied or await sync_to_async(self._is_stored)(name, version)
 
     def get_or_set(
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -213,16 +206,13 @@ class NearCache(BaseCache):
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         return await sync_to_async(self.incr)(key, delta, version)
 
-    def incr_version(
-        self, key: Any, delta: int = 1, version: int | None = None, client: Any = None
-    ) -> int:
-        version, options = self.version if version is None else version, options_of(client)
-        value = self._read_existing(key, version, **options)
+    def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        version = self.version if version is None else version
         # Unlike Django's backends, django-redis keeps the timeout.
         keeps = self._shared.is_django_redis
-        timeout = self._commands.call("ttl", key, version, **options) if keeps else DEFAULT_TIMEOUT
-        self.set(key, value, timeout, version + delta, **options)
-        self.delete(key, version, **options)
+        timeout = self._commands.call("ttl", key, version) if keeps else DEFAULT_TIMEOUT
+        self.set(key, self._read_existing(key, version), timeout, version + delta)
+        self.delete(key, version)
         return version + delta
 
     async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
@@ -308,37 +298,25 @@ class NearCache(BaseCache):
         stored = self._lookup(self._locate(key, version)[2], ANY_OWNER, MISSING)
         return pickle.loads(stored) if type(stored) is bytes else stored
 
-    def _copies(self, keys: Iterable[Any], version: int | None) -> tuple[dict[Any, Any], list[Any]]:
-        """Returns the result of `_copy` for each distinct key, and the keys that have no copy."""
-        values, missed = {}, []
-        for key in keys:
-            if key not in values:
-                values[key] = value = self._copy(key, version)
-                if value is MISSING:
-                    missed.append(key)
-        return values, missed
-
-    def _read_existing(self, key: Any, version: int, **options: Any) -> Any:
+    def _read_existing(self, key: Any, version: int) -> Any:
         """Reads for a write, which must not be based on a copy whose invalidation is in flight."""
-        value = self._store.get(self._locate(key, version)[0], MISSING, version=version, **options)
+        value = self._store.get(self._locate(key, version)[0], MISSING, version=version)
         if value is MISSING:
             raise ValueError(f"Key '{key}' not found")
         return value
 
-    def _is_stored(self, name: Any, version: int, client: Any) -> bool:
-        (reserve, reason), add = self._reserver(client), self._table.counts.add
+    def _is_stored(self, name: Any, version: int) -> bool:
+        (reserve, reason), add = self._reserver(), self._table.counts.add
         add("misses" if reserve else "bypasses", "has_key" if reserve else reason)
-        return self._store.has_key(name, version=version, **options_of(client))
+        return self._store.has_key(name, version=version)
 
-    def _fetch(
-        self, keys: list[Any], version: int | None, client: Any = None, *, adds: bool = False
-    ) -> dict[Any, Any]:
+    def _fetch(self, keys: list[Any], version: int | None, *, adds: bool = False) -> dict[Any, Any]:
         """Reads from the store, and keeps the copies that no invalidation has overtaken."""
         names, version, slots = self._locate_many(keys, version)
-        (reserve, reason), counts = self._reserver(client), self._table.counts
+        (reserve, reason), counts = self._reserver(), self._table.counts
         reservations = {key: reserve(it) for key, it in slots.items() if reserve and _fits(it)}
         with self._counting_errors(len(names)):
-            found = self._shared.get_many(names.values(), version, **options_of(client))
+            found = self._shared.get_many(names.values(), version)
         for key, name in names.items() if found or not adds else ():
             if key not in reservations:
                 counts.add("bypasses", "arguments" if reserve else reason)
@@ -348,13 +326,11 @@ class NearCache(BaseCache):
                 counts.add("misses", self._fill(reservations[key], *found[name], reason))
         return {key: found[name][0] for key, name in names.items() if name in found}
 
-    def _reserver(self, client: Any) -> tuple[Callable[[str], Reservation | None] | None, Reason]:
+    def _reserver(self) -> tuple[Callable[[str], Reservation | None] | None, Reason]:
         """Returns the source of reservations, or None for a bypass, and the reason of a refusal."""
         table, connection = self._table, self._connection(for_write=False)
         if table.open() is None:
             return None, "joining" if _peer.may_cache() else "off"
-        if client is not None:
-            return None, "arguments"
         may_lag = self._has_replicas or connection is not self._connection(for_write=True)
         if may_lag and not table.options.repeat_after:
             warn_once(
@@ -468,10 +444,6 @@ def _forward_attributes(backend: type) -> None:
 def _publish(changes: list[Change], *, is_in_doubt: bool = False) -> None:
     if peers := [change.publish(is_in_doubt=is_in_doubt) for change in changes]:
         _peer.hand_over(peers[-1])
-
-
-def _present(values: dict[Any, Any]) -> dict[Any, Any]:
-    return {key: value for key, value in values.items() if value is not MISSING}
 
 
 def _fits(slot: str) -> bool:

@@ -112,12 +112,14 @@ class Commands:
     def _delete_pattern(self, given: dict[str, Any], run: Callable[[], Any]) -> Any:
         """Scans here, because a pattern can match a companion without its value, or the reverse."""
         head, tail = self._replace_pattern(given, "pattern")
-        client, chosen, pattern = self.store.client, given.get("client"), given["pattern"]
+        client, pattern = self.store.client, given["pattern"]
         # The copies of evicted values must go too, and no scan finds those.
         with self.changing(None):
+            if given.get("client") is not None:
+                return run()
             try:
                 shards = getattr(client, "_serverdict", {}).values()
-                servers = [chosen] if chosen else shards or [client.get_client(write=True)]
+                servers = shards or [client.get_client(write=True)]
                 size = given.get("itersize") or self.store._default_scan_itersize
                 found = {it for one in servers for it in one.scan_iter(pattern, size)}
                 texts = [it.decode() if isinstance(it, bytes) else it for it in found]
@@ -126,12 +128,5 @@ class Commands:
                 return run()
             slots = [type(pattern)(it) for it in texts if not COMPANION_SUFFIX.search(it)]
             keys = (it.removeprefix(head).removesuffix(tail) for it in slots)
-            self.store.delete_many(
-                [self._locate(it, given)[1] for it in keys], **options_of(chosen)
-            )
-            return self.store.delete_many(slots, **options_of(chosen)) if slots else 0
-
-
-def options_of(client: Any) -> dict[str, Any]:
-    """Returns the arguments that select a client. Only django-redis accepts any."""
-    return {} if client is None else {"client": client}
+            self.store.delete_many([self._locate(it, given)[1] for it in keys])
+            return self.store.delete_many(slots) if slots else 0

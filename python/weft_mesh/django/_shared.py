@@ -47,12 +47,10 @@ class Shared:
         module = sys.modules.get("django_redis.cache")
         self.is_django_redis = module is not None and isinstance(store, module.RedisCache)
 
-    def get_many(
-        self, keys: Collection[Any], version: int, **options: Any
-    ) -> dict[Any, tuple[Any, float]]:
+    def get_many(self, keys: Collection[Any], version: int) -> dict[Any, tuple[Any, float]]:
         """Returns each value that exists, with the deadline for its copies."""
         companions = {key: companion_of(key) for key in keys}
-        found = self._store.get_many([*companions.values(), *keys], version=version, **options)
+        found = self._store.get_many([*companions.values(), *keys], version=version)
         return {
             key: (found[key], _parse(found.get(companions[key]))) for key in keys if key in found
         }
