@@ -5,6 +5,7 @@ start. One that has written bypasses the caches, and publishes its invalidations
 One that is *in doubt* has run a query that can write, and its database is asked at a cached call.
 """
 
+import operator
 import weakref
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
@@ -26,6 +27,7 @@ _ROUNDS_MAX = 4
 # The SQLSTATEs of a serialization failure and a deadlock, after which the server has rolled back.
 _ROLLBACK_STATES = ("40001", "40P01")
 
+_IS_OPEN = operator.attrgetter("is_open")
 # The levels of doubt. One about a view is settled before a fill, and the other also before a hit.
 ABOUT_VIEW, ABOUT_ROUTINE = 1, 2
 
@@ -77,7 +79,9 @@ class Transaction:
     def enter(self) -> None:
         """Applies the transaction to the later calls of this thread, task or greenlet."""
         if self._reference not in (references := _entered.get()):
-            _entered.set((*filter(_is_open, references), self._reference))
+            # Every transaction runs this, so it avoids the Python calls of `entered`.
+            others = filter(None, map(weakref.ref.__call__, references))
+            _entered.set((*map(weakref.ref, filter(_IS_OPEN, others)), self._reference))
 
     def write(self) -> None:
         """Makes the caller bypass the caches until the transaction ends."""
@@ -250,10 +254,6 @@ def invalidate(change: Change) -> None:
 async def invalidate_async(change: Change) -> None:
     """Like `invalidate`. Cancelling it abandons only the wait."""
     await _peer.hand_over_async(publish(change))
-
-
-def _is_open(reference: weakref.ref[Transaction]) -> bool:
-    return (it := reference()) is not None and it.is_open
 
 
 def _is_old(change: Change) -> bool:

@@ -150,10 +150,10 @@ def _switch(
         original(connection, *args, **kwargs)
     finally:
         connection.__dict__.pop(_OWN, None)
-        is_manual = connection.connection and not connection.autocommit
-        if not (is_manual and transaction_of(connection, reads=False)) and _STATE in vars(
-            connection
-        ):
+        if connection.connection and not connection.autocommit:
+            transaction_of(connection, reads=False)
+        is_over = connection.autocommit or connection.closed_in_transaction
+        if _STATE in vars(connection) and (is_over or not connection.connection):
             _end(connection)
 
 
