@@ -11,6 +11,8 @@ from django.conf import settings
 from django.core.cache import caches
 from django.core.management import call_command
 from django.db import connections
+from django.db.backends.signals import connection_created
+from django.dispatch import receiver
 from django.test import override_settings
 
 from support import eventually, reserve_ports, running
@@ -35,15 +37,19 @@ class RollbackError(Exception):
     """Ends an atomic block."""
 
 
+# The option `init_command` needs Django 5.1.
+@receiver(connection_created)
+def _configure_sqlite(connection, **_):
+    if connection.vendor == "sqlite":
+        # In WAL mode, as in a database server, a transaction does not block readers.
+        connection.connection.executescript("PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF")
+
+
 @contextlib.contextmanager
 def databases(directory):
     """Points each database at a new file."""
     for alias in DATABASES:
-        # In WAL mode, as in a database server, a transaction does not block readers.
-        connections.settings[alias].update(
-            NAME=str(directory / f"{alias}.sqlite3"),
-            OPTIONS={"init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF"},
-        )
+        connections.settings[alias].update(NAME=str(directory / f"{alias}.sqlite3"))
     try:
         yield
     finally:

@@ -155,6 +155,9 @@ def test_contract_matches_the_bare_store(near, is_async):
         method, args, kwargs = random_call(rng)
         function = async_to_sync(getattr(near, f"a{method}")) if is_async else getattr(near, method)
         expected = outcome(getattr(bare, method), args, kwargs)
+        if expected is redis.ResponseError and args in ([[]], [{}]):
+            # Django 4.1 sends Redis an invalid command for an empty batch.
+            expected = (list, []) if method == "set_many" else (type(None), None)
         assert outcome(function, args, kwargs) == expected, (step, method, args, kwargs)
     assert near._table.stats().hits > 20
 
