@@ -94,8 +94,9 @@ def primary_and_standby():
             yield Database(primary, standby)
 
 
-def new_primary():
-    return _server(["initdb", "--username=weft", "--auth=trust", "--encoding=UTF8", "--locale=C"])
+def new_primary(*flags):
+    initdb = ["initdb", "--username=weft", "--auth=trust", "--encoding=UTF8", "--locale=C"]
+    return _server(initdb, *flags)
 
 
 def standby_of(primary, *flags):

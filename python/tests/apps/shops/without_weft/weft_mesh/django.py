@@ -1,0 +1,1 @@
+from . import invalidate_on_commit as invalidate_on_commit
