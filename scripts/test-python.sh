@@ -1,13 +1,18 @@
 #!/usr/bin/env bash
 # Tests the Python package as an installed wheel, on `python3` and on Python 3.10 and 3.14.
 #
-#   scripts/test-python.sh [OPTION...] [STEP...]   by default all steps; run `cargo build` first
+#   scripts/test-python.sh [OPTION...] [STEP...]   by default the first three steps
 #
 #   install   builds an unoptimised wheel, and installs it under target/python
 #   lint      runs ruff, and mypy on the source
-#   test      runs pytest, with the options in PYTEST_ADDOPTS (-n0 runs one test at a time)
+#   test      runs pytest, with the options in PYTEST_ADDOPTS (-n0 runs one test at a time); run
+#             `cargo build` first
+#   services  runs only the tests of the Django and FastAPI shops, which `test` includes
 #
-#   --full             runs the tests with real servers (gunicorn, uvicorn, uWSGI, Celery and
+# Python 3.11 and older also run the tests of Django and SQLAlchemy with their oldest supported
+# releases, which predate later interpreters.
+#
+#   --full             runs the other tests with real servers (gunicorn, uvicorn, uWSGI, Celery and
 #                      PostgreSQL) on every interpreter, instead of only on `python3`
 #   --python=LIST      uses only these interpreters, separated by commas: 3.10, 3.14, and `default`
 #                      for `python3`
@@ -29,8 +34,25 @@ versions=(default 3.10 3.14)
 is_full=no
 # Enough concurrent tests to keep two cores busy.
 processes=4
+# These also run with the oldest frameworks. SQLModel needs a later SQLAlchemy.
+orm_tests=(python/tests/test_{copies,django*,drivers,hooks,independence,services,*sqlalchemy}.py)
 
 runs_servers() { [[ $1 == default || $is_full == yes ]]; }
+
+runs_oldest() { "$(venv_of "$1")/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 12))'; }
+
+need_environment() {
+  [ -x "$(venv_of "$1")/bin/pytest" ] || die "$(venv_of "$1") is missing; run scripts/test-python.sh install"
+}
+
+# pytest_step VERSION SUBJECT ARGUMENT...
+pytest_step() {
+  local venv
+  venv=$(venv_of "$1")
+  # As `addopts`, the number of processes can be overridden by PYTEST_ADDOPTS.
+  PATH=$venv/bin:$PATH step "$("$venv/bin/python" --version): $2" pytest --quiet --tb short \
+    -p no:cacheprovider -o "addopts=-n$processes --dist=loadgroup" "${@:3}"
+}
 
 run_install() {
   local version
@@ -40,6 +62,7 @@ run_install() {
   install_wheel dev "${versions[@]}"
   for version in "${versions[@]}"; do
     if runs_servers "$version"; then install_uwsgi "$version"; fi
+    if runs_oldest "$version"; then install_oldest "$version"; fi
   done
 }
 
@@ -51,20 +74,32 @@ run_lint() {
 }
 
 run_test() {
-  local version venv options
+  local version options
   [ -x target/debug/weft ] || die "target/debug/weft is missing; run cargo build"
   need_tools redis-server
   for version in "${versions[@]}"; do
-    venv=$(venv_of "$version")
-    [ -x "$venv/bin/pytest" ] || die "$venv is missing; run scripts/test-python.sh install"
-    # As `addopts`, the number of processes can be overridden by PYTEST_ADDOPTS.
-    options=(--quiet --tb short -p no:cacheprovider -o "addopts=-n$processes --dist=loadgroup")
+    need_environment "$version"
+    options=(python/tests)
     if runs_servers "$version"; then
       install_uwsgi "$version"
     else
       options+=(--ignore=python/tests/test_{follow,follow_rows,postgres,servers}.py)
     fi
-    PATH=$venv/bin:$PATH step "$("$venv/bin/python" --version)" pytest "${options[@]}" python/tests
+    pytest_step "$version" "pinned packages" "${options[@]}"
+    if runs_oldest "$version"; then
+      install_oldest "$version"
+      PYTHONPATH=$(venv_of "$version")/oldest \
+        pytest_step "$version" "oldest Django and SQLAlchemy" "${orm_tests[@]}"
+    fi
+  done
+  summary
+}
+
+run_services() {
+  local version
+  for version in "${versions[@]}"; do
+    need_environment "$version"
+    pytest_step "$version" services python/tests/test_services.py
   done
   summary
 }
@@ -72,7 +107,7 @@ run_test() {
 steps=()
 for arg in "$@"; do
   case $arg in
-    install | lint | test) steps+=("$arg") ;;
+    install | lint | test | services) steps+=("$arg") ;;
     --full) is_full=yes ;;
     --python=?*) IFS=, read -ra versions <<< "${arg#*=}" ;;
     -h | --help) usage ;;

@@ -35,6 +35,17 @@ install_python_packages() (
   echo "$wanted" > "$venv/versions"
 )
 
+# install_oldest VERSION: installs the oldest supported Django and SQLAlchemy in the directory
+# `oldest` of an environment, unless the same versions are already there.
+install_oldest() {
+  local venv pins=python/tests/requirements-oldest.txt
+  venv=$(venv_of "$1")
+  ! cmp -s "$pins" "$venv/oldest/requirements.txt" || return 0
+  rm -rf "$venv/oldest"
+  "$venv/bin/pip" install --quiet --no-deps --no-compile --target "$venv/oldest" --requirement "$pins"
+  cp "$pins" "$venv/oldest/requirements.txt"
+}
+
 # install_uwsgi VERSION: compiles uWSGI, which has no wheels, for one interpreter.
 install_uwsgi() {
   local venv

@@ -79,17 +79,29 @@ test_compat() {
   step "compat: mixed versions" scripts/compat.sh test latest
 }
 
-tools[python]="postgres python3 python3-dev redis-server"
+# Both Python suites use 3.14. Only the first installs it, because its tests may be running during
+# the second one's build.
+newest_python=,3.14
+
+tools[python]="postgres python3 python3-dev python3.14 redis-server"
 build_python() {
   compile_agent
-  step "python: build and install the wheel" scripts/test-python.sh --python=default install
+  step "python: build and install the wheel" \
+    scripts/test-python.sh "--python=default$newest_python" install
+  newest_python=
 }
-test_python() { step "python" scripts/test-python.sh --python=default test; }
+test_python() {
+  step "python" scripts/test-python.sh --python=default test
+  # The newest Django needs a newer interpreter.
+  step "python: services on the newest Django" scripts/test-python.sh --python=3.14 services
+}
 
-tools[interpreters]="python3 python3.10 python3.14 redis-server"
+tools[interpreters]="postgres python3 python3.10 python3.14 redis-server"
 build_interpreters() {
   compile_agent
-  step "interpreters: build and install the wheel" scripts/test-python.sh --python=3.10,3.14 install
+  step "interpreters: build and install the wheel" \
+    scripts/test-python.sh "--python=3.10$newest_python" install
+  newest_python=
 }
 test_interpreters() { step "interpreters" scripts/test-python.sh --python=3.10,3.14 test; }
 
