@@ -10,7 +10,7 @@ import pytest
 from apps.postgres.database import new_primary
 from apps.shops.client import JOBS, WORKERS, Shop
 
-# The statements that Weft sends for itself, at the first miss of a process in a transaction.
+# Weft's own statement, at the first miss in a transaction of each process and database URL.
 PROBE = 1
 
 
@@ -95,7 +95,8 @@ class Expected(NamedTuple):
 STEPS = {
     cached_view: Expected("prices", 23, 20, (92, 32 + 3 * PROBE), (100, 40 + 3 * PROBE)),
     current_user: Expected("user_by_id", 23, 17, (198, 181), (122, 105)),
-    cached_list: Expected("products_in", 12, 9, (36, 9), (54, 27)),
+    # This is the first use of FastAPI's asynchronous engine.
+    cached_list: Expected("products_in", 12, 9, (36, 9), (54, 27 + 3 * PROBE)),
     traced_function: Expected("label", 15, 12, (45, 9), (45, 9)),
     redirect_after_post: Expected("products_in", 54, 27, (198, 117), (225, 144)),
     batch_job: Expected("exchange_rate", 500, 499, (1003, 1003), (514, 514)),

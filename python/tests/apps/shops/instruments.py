@@ -6,12 +6,15 @@ import logging.handlers
 import runpy
 import sys
 from collections import Counter
+from unittest import mock
 
 import wrapt
 
 import weft_mesh as weft
 
-COUNTS_PATH = "/counts"
+_COUNTS_PATH = "/counts"
+# Longer than any test may run.
+_NEVER_S = 3600
 # A test fails at the first warning, so it needs only a few.
 _WARNINGS_MAX = 100
 
@@ -41,6 +44,11 @@ def _has_weft():
 
 def _lift_time_limits():
     """Keeps the counts from depending on the speed of the machine."""
+    if _has_weft():
+        # Otherwise a slow worker could apply an invalidation after its next request.
+        mock.patch("weft_mesh._delivery._SIBLINGS_WAIT_S", _NEVER_S).start()
+        # Otherwise a slow run would repeat the probe of PostgreSQL's catalog.
+        mock.patch("weft_mesh._orm.routines.CATALOG_AGE_MAX_S", _NEVER_S).start()
 
 
 def _counts():
@@ -62,7 +70,7 @@ def django_app():
     app = get_wsgi_application()
 
     def serve(environ, start_response):
-        if environ["PATH_INFO"] != COUNTS_PATH:
+        if environ["PATH_INFO"] != _COUNTS_PATH:
             return app(environ, start_response)
         start_response("200 OK", [])
         return [_counts().encode()]
@@ -79,7 +87,7 @@ def fastapi_app():
     async def serve(scope, receive, send):
         # A session closes after its response. Its ROLLBACK must precede the next request.
         async with turn:
-            if scope["path"] != COUNTS_PATH:
+            if scope["path"] != _COUNTS_PATH:
                 return await app(scope, receive, send)
             await send({"type": "http.response.start", "status": 200})
             await send({"type": "http.response.body", "body": _counts().encode()})
