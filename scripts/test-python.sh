@@ -83,7 +83,7 @@ run_test() {
     if runs_servers "$version"; then
       install_uwsgi "$version"
     else
-      options+=(--ignore=python/tests/test_{follow,follow_rows,postgres,servers}.py)
+      options+=(--ignore=python/tests/test_{follow,follow_rows,postgres,prometheus,servers}.py)
     fi
     pytest_step "$version" "pinned packages" "${options[@]}"
     if runs_oldest "$version"; then

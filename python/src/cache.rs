@@ -20,14 +20,14 @@ use crate::raw::{StaticRef, callback, without_signals};
 /// The owner of values that belong to no decorated function. As a reader, it accepts any value.
 const ANY_OWNER: u64 = 0;
 
-// A value keeps its kind in the top bits of its owner, so that entries do not grow.
+// A value keeps its kind below its owner, in the same word, so that entries do not grow.
+const KIND_BITS: u32 = 3;
 /// The value is not independent of transactions. See `weft_mesh/_reads.py`.
-const DEPENDENT: u64 = 1 << 63;
+const DEPENDENT: u64 = 1;
 /// Only the value's exact owner may read it.
-const SCOPED: u64 = 1 << 62;
+const SCOPED: u64 = 2;
 /// The object is a function that returns a copy of the result.
-const COPIES: u64 = 1 << 61;
-const KIND: u64 = DEPENDENT | SCOPED | COPIES;
+const COPIES: u64 = 4;
 
 /// The number of [`Writer`]s. The GIL orders its accesses, and those of all [`Hits`].
 static WRITERS: AtomicUsize = AtomicUsize::new(0);
@@ -91,7 +91,7 @@ pub(crate) struct Writer;
 impl Value {
     #[inline(always)]
     fn read<'py>(&self, py: Python<'py>, owner: u64) -> Option<Found<'py>> {
-        let is_owner = (self.owner ^ owner) & !KIND == 0;
+        let is_owner = (self.owner ^ (owner << KIND_BITS)) >> KIND_BITS == 0;
         if !is_owner && (owner != ANY_OWNER || self.owner & SCOPED != 0) {
             return None;
         }
@@ -130,7 +130,7 @@ impl Store {
         kwargs: Option<&Bound<'py, PyDict>>,
         hits: Option<&Bound<'py, Hits>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let call = args.map(|args| Call { receiver: None, args, kwargs });
+        let call = args.map(|args| Call::new(None, args, kwargs));
         let hits = hits.map_or_else(|| self.hits.get(), Bound::get);
         let found = self.lookup(default.py(), key.as_bytes(), owner, call.as_ref(), hits)?;
         Ok(found.unwrap_or(default))
@@ -160,7 +160,7 @@ impl Store {
         kwargs: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let found = self.table()?.with_fallback(key.as_bytes(), |it| it.read(default.py(), owner));
-        let call = args.map(|args| Call { receiver: None, args, kwargs });
+        let call = args.map(|args| Call::new(None, args, kwargs));
         found.map_or(Ok(default), |found| result_of(found, call.as_ref()))
     }
 
@@ -221,7 +221,7 @@ impl Store {
             return Ok(None);
         }
         hits.add(1);
-        DEPENDENT_HITS.add(kind / DEPENDENT);
+        DEPENDENT_HITS.add(kind & DEPENDENT);
         result_of((object, kind), call).map(Some)
     }
 
@@ -279,7 +279,7 @@ impl Reservation {
     ) -> bool {
         let (is_copied, is_independent, is_scoped) = kind;
         let bits = [(is_copied, COPIES), (!is_independent, DEPENDENT), (is_scoped, SCOPED)];
-        let owner = bits.iter().filter(|it| it.0).fold(owner & !KIND, |owner, it| owner | it.1);
+        let owner = bits.iter().filter(|it| it.0).fold(owner << KIND_BITS, |all, it| all | it.1);
         let options = tags.iter().fold(EntryOptions::new(), EntryOptions::tag);
         let options = ttl.into_iter().map(seconds).fold(options, EntryOptions::ttl);
         let value = Value { object: Object::new(value), owner };

@@ -60,7 +60,7 @@ impl Function {
         args: &Bound<'py, PyTuple>,
         kwargs: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        call(slf, Call { receiver: None, args, kwargs })
+        call(slf, Call::new(None, args, kwargs))
     }
 
     fn __get__<'py>(
@@ -77,7 +77,7 @@ impl Function {
 impl Signature {
     #[inline(always)]
     fn accepts(&self, call: Call<'_, '_>) -> bool {
-        let count = call.args.len() + usize::from(call.receiver.is_some());
+        let count = call.count + usize::from(call.receiver.is_some());
         count <= self.positional_max && call.kwargs.is_none_or(|it| self.accepts_named(count, it))
     }
 
@@ -99,7 +99,7 @@ impl Method {
         kwargs: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let py = args.py();
-        call(self.function.bind(py), Call { receiver: Some(self.instance.bind(py)), args, kwargs })
+        call(self.function.bind(py), Call::new(Some(self.instance.bind(py)), args, kwargs))
     }
 
     fn __getattr__<'py>(&self, name: &Bound<'py, PyString>) -> PyResult<Bound<'py, PyAny>> {
@@ -161,7 +161,7 @@ fn call<'py>(function: &Bound<'py, Function>, call: Call<'_, 'py>) -> PyResult<B
 #[cold]
 fn load<'py>(
     function: &Bound<'py, Function>,
-    Call { receiver, args, kwargs }: Call<'_, 'py>,
+    Call { receiver, args, kwargs, .. }: Call<'_, 'py>,
     key: Option<&[u8]>,
     owner: u64,
 ) -> PyResult<Bound<'py, PyAny>> {

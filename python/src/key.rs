@@ -25,6 +25,8 @@ pub(crate) struct Call<'a, 'py> {
     pub(crate) receiver: Option<&'a Bound<'py, PyAny>>,
     pub(crate) args: &'a Bound<'py, PyTuple>,
     pub(crate) kwargs: Option<&'a Bound<'py, PyDict>>,
+    /// The length of `args`, which takes a call of the interpreter to read.
+    pub(crate) count: usize,
 }
 
 /// A key or tag with fields, such as `user:{id}`.
@@ -52,6 +54,17 @@ struct Field {
     suffix: String,
 }
 
+impl<'a, 'py> Call<'a, 'py> {
+    #[inline(always)]
+    pub(crate) fn new(
+        receiver: Option<&'a Bound<'py, PyAny>>,
+        args: &'a Bound<'py, PyTuple>,
+        kwargs: Option<&'a Bound<'py, PyDict>>,
+    ) -> Self {
+        Self { receiver, args, kwargs, count: args.len() }
+    }
+}
+
 #[pymethods]
 impl Template {
     #[new]
@@ -67,8 +80,7 @@ impl Template {
     /// Returns the text and the variant for arguments that are given by name.
     fn format<'py>(&self, named: &Bound<'py, PyDict>) -> PyResult<Bound<'py, PyTuple>> {
         let py = named.py();
-        let call = Call { receiver: None, args: &PyTuple::empty(py), kwargs: Some(named) };
-        self.with_text(call, |text, variant| {
+        self.with_text(Call::new(None, &PyTuple::empty(py), Some(named)), |text, variant| {
             (PyString::from_bytes(py, text)?, variant).into_pyobject(py)
         })
     }
@@ -172,7 +184,7 @@ impl Field {
             (Some(0), Some(receiver)) => return self.follow(receiver.clone()),
             (position, receiver) => position.map(|at| at - usize::from(receiver.is_some())),
         };
-        self.follow(match position.filter(|&position| position < call.args.len()) {
+        self.follow(match position.filter(|&position| position < call.count) {
             Some(position) => call.args.get_item(position)?,
             None => self.keyword_or_default(call)?,
         })

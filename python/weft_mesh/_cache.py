@@ -10,6 +10,7 @@ from ._cached import Cached, KeyFunction
 from ._counts import Stats
 from ._keys import TAGS_MAX, Key, check_key, describe, key_text, tag_text
 from ._loads import Miss, Producer
+from ._native import simple_text
 from ._settings import Duration
 from ._table import ANY_OWNER, Change, Options, Table, tables
 from ._values import MISSING
@@ -100,7 +101,9 @@ class Cache:
 
     def get(self, key: Key, default: Any = None) -> Any:
         """Returns the cached value, or `default`."""
-        value = self._table.store.get(text := describe("key", key)[0], ANY_OWNER, MISSING)
+        # Most keys need no call of Python code.
+        text = simple_text(key) or describe("key", key)[0]
+        value = self._table.store.get(text, ANY_OWNER, MISSING)
         if value is MISSING:
             check_key(text)
             is_bypassed = self._table.open() is None or _transactions.has_written()
@@ -114,7 +117,7 @@ class Cache:
         Concurrent calls share one load. A result that an invalidation has overtaken is returned,
         but not stored.
         """
-        text, variant = describe("key", key)
+        text, variant = (it, 0) if (it := simple_text(key)) else describe("key", key)
         value: R = self._table.store.get(text, variant, MISSING, (loader,))
         if value is MISSING:
             value = Miss(self._producer, text, variant, _tag_texts(tags)).load(loader)
@@ -124,7 +127,7 @@ class Cache:
         self, key: Key, loader: Callable[[], Awaitable[R]], *, tags: Iterable[Key] = ()
     ) -> R:
         """Like `get_or_load`. Cancelling one caller does not affect the others."""
-        text, variant = describe("key", key)
+        text, variant = (it, 0) if (it := simple_text(key)) else describe("key", key)
         value: R = self._table.store.get(text, variant, MISSING, (loader,))
         if value is MISSING:
             value = await Miss(self._producer, text, variant, _tag_texts(tags)).load_async(loader)
