@@ -3,10 +3,12 @@
 import asyncio
 import collections
 import copy
+import gc
 import io
 import sys
 import threading
 import types
+import weakref
 
 import flask
 import pytest
@@ -25,6 +27,7 @@ from django.test import Client, RequestFactory, override_settings
 from django.test.utils import CaptureQueriesContext
 from django.urls import path
 from django.utils.functional import SimpleLazyObject
+from django.views.generic import TemplateView
 from fastapi import BackgroundTasks, FastAPI
 from pydantic import BaseModel
 from starlette import responses
@@ -173,6 +176,69 @@ def test_template_response_is_rendered_for_its_own_request(new_cache, templates,
         response.context_data["notes"].append(1)
         assert response.render().content.decode() == f"{name} [1]"
     assert cache.stats().hits == 2
+
+
+def test_template_response_has_a_view_with_the_callers_request(cache, templates):
+    class View(TemplateView):
+        def get_template_names(self):
+            return templates("{{ view.request.GET.name }}")
+
+    view = cache.cached(key=lambda _: "view")(View.as_view())
+    for name in ("ada", "bob", "eve"):
+        assert view(RequestFactory().get("/", {"name": name})).render().content.decode() == name
+    assert cache.stats().hits == 2
+
+
+def test_template_response_for_a_request_that_is_no_argument_is_not_stored(cache, templates):
+    template, requests = templates("{{ request.GET.name }}"), []
+    view = cache.cached(key="view")(lambda: TemplateResponse(requests[-1], template))
+    for name in ("ada", "bob"):
+        requests.append(RequestFactory().get("/", {"name": name}))
+        assert view().render().content.decode() == name
+    assert cache.stats().not_stored == {"value": 2}
+
+
+def test_cache_does_not_keep_the_loading_request(cache, templates):
+    view = cache.cached(key="view")(lambda request: TemplateResponse(request, templates("")))
+    view(request := RequestFactory().get("/"))
+    reference = weakref.ref(request)
+    del request
+    gc.collect()
+    assert (reference(), cache.stats().fills) == (None, 1)
+
+
+@pytest.mark.parametrize(
+    ("is_method", "accept", "hits"),
+    [(True, "text/html", 1), (False, "text/html", 0), (False, "application/json", 1)],
+)
+def test_rest_framework_page_is_rendered_for_its_own_request(
+    cache, templates, is_method, accept, hits
+):
+    from rest_framework import renderers, response, views
+
+    class Page(renderers.TemplateHTMLRenderer):
+        def resolve_template(self, _names):
+            return templates("{{ request.GET.name }}")
+
+    class View(views.APIView):
+        authentication_classes = permission_classes = ()
+        renderer_classes = (Page, renderers.JSONRenderer)
+
+        def get(self, request):
+            return response.Response({}, template_name="page")
+
+        def perform_authentication(self, request):
+            """The default needs Django's `auth` application."""
+
+    view, cached = View.as_view(), cache.cached(key=lambda *_: "page")
+    if is_method:
+        View.get = cached(View.get)
+    else:
+        view = cached(view)
+    for name in ("ada", "bob"):
+        content = view(RequestFactory().get("/", {"name": name}, HTTP_ACCEPT=accept)).render()
+        assert content.content.decode() == (name if "html" in accept else "{}")
+    assert cache.stats().hits == hits
 
 
 @pytest.mark.usefixtures("_library")

@@ -6,7 +6,7 @@ import operator
 import types
 from typing import Any
 
-from . import _copies
+from ._copies import Load, needs_copies, prepare
 from ._table import warn_once
 from ._transactions import PLAIN_TYPES
 
@@ -22,13 +22,8 @@ class Copies(functools.partial[Any]):
     """A stored result of which each hit gets a copy. The hit calls it with its own arguments."""
 
 
-def encode(
-    key: str, value: object, *, copy: bool | None, load: _copies.Load | None = None
-) -> object:
-    """Returns what to store for a value, or MISSING. Raises TypeError if it cannot be cached.
-
-    Without a `load`, the value comes from a store that has pickled it.
-    """
+def encode(key: str, value: object, *, copy: bool | None, load: Load) -> object:
+    """Returns what to store for a value, or MISSING. Raises TypeError if it cannot be cached."""
     is_lazy = hasattr(type(value), "_fetch_all") and getattr(value, "_result_cache", ()) is None
     if is_lazy and not copy:
         warn_once(
@@ -36,8 +31,8 @@ def encode(
             "first reader's transaction sees; return `list(queryset)`"
         )
     try:
-        if copy is not False and load and _copies.needs_copies(value):
-            return Copies(_copies.prepare(value, load, is_deep=bool(copy)))
+        if copy is not False and needs_copies(value):
+            return Copies(prepare(value, load, is_deep=bool(copy)))
     except Exception as error:  # noqa: BLE001 - copying can run the application's code
         warn_once(f"a {type(value).__name__} is not cached, as it cannot be copied: {error}")
         return MISSING
