@@ -26,7 +26,7 @@ const KIND_BITS: u32 = 3;
 const DEPENDENT: u64 = 1;
 /// Only the value's exact owner may read it.
 const SCOPED: u64 = 2;
-/// The object is a function that returns a copy of the result.
+/// The object is a `Copies`. See `weft_mesh/_values.py`.
 const COPIES: u64 = 4;
 
 /// The number of [`Writer`]s. The GIL orders its accesses, and those of all [`Hits`].
@@ -352,9 +352,14 @@ fn copy<'py>(
     copies: Bound<'py, PyAny>,
     call: Option<&Call<'_, 'py>>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let [receiver, args, kwargs] = arguments(copies.py(), call)?;
-    let result = callback::call(&copies, [&receiver, &args, &kwargs]);
+    let (make, data): (Bound<'py, PyAny>, Bound<'py, PyAny>) = copies.extract()?;
     callback::release(copies);
+    if !data.is_none() {
+        return callback::call(&make, [&data]);
+    }
+    let [receiver, args, kwargs] = arguments(make.py(), call)?;
+    let result = callback::call(&make, [&receiver, &args, &kwargs]);
+    callback::release(make);
     result
 }
 

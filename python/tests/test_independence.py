@@ -4,9 +4,10 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+from types import SimpleNamespace
 
 import pytest
-from django.db import connection, transaction
+from django.db import connection, models, transaction
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
@@ -139,3 +140,31 @@ def test_changing_block_bypasses_an_independent_function(cache):
         stack.enter_context(cache.changing("other"))
         assert [rate("EUR"), rate("EUR")] == [2, 3]
     assert rate("EUR") == 1
+
+
+class Item(models.Model):
+    class Meta:
+        app_label = "independence"
+
+
+@pytest.mark.parametrize("copy", [None, False])
+@pytest.mark.parametrize("form", ["hidden", "inside an object"])
+def test_lazy_query_set_is_dependent(new_cache, tmp_path, form, copy):
+    def items(_number):
+        return SimpleNamespace(rows=Item.objects.all())
+
+    function = {"hidden": hidden(lambda _: [Item.objects.all()]), "inside an object": items}[form]
+    cached = new_cache(copy=copy).cached(function)
+
+    def count():
+        result = cached(1)
+        return len(result[0] if form == "hidden" else result.rows)
+
+    with databases(tmp_path):
+        with connection.schema_editor() as editor:
+            editor.create_model(Item)
+        with transaction.atomic():
+            Item.objects.create()
+            assert count() == 1
+            transaction.set_rollback(True)
+        assert count() == 0

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from . import _native, _orm, _peer, _reads, _references, _sources, _transactions
-from ._copies import Load
+from ._copies import Load, needs_copies
 from ._counts import Counts, Outcome, Reason
 from ._flights import Flight
 from ._keys import check_key
@@ -199,8 +199,10 @@ class Miss:
 
     def _fill(self, flight: Flight, value: Any) -> Any:
         self._table.hedges.record_success(self._key, flight.began_at, _native.monotonic())
-        # The loader may have imported an ORM, whose statements nothing has seen.
-        flight.reads.finish(self._table, is_complete=not _orm.install())
+        # The loader may have imported an ORM, or returned a QuerySet that runs its query later.
+        if _orm.install() or (not flight.reads.is_dependent and needs_copies(value)):
+            flight.reads.is_dependent = True
+        flight.reads.finish(self._table)
         self._is_independent = flight.reads.is_independent
         flight.stored = encode(self._key, value, copy=self._producer.copy, load=self._load)
         flight.is_private = flight.stored is MISSING
@@ -222,7 +224,7 @@ class Miss:
             owner, is_scoped = owner ^ scope.mask(), True
             # Another transaction will replace the entry, which is no fault of the program.
             self._table.count_collision(-1)
-        kind = (isinstance(stored, Copies), reads.is_independent, is_scoped)
+        kind = (type(stored) is Copies, reads.is_independent, is_scoped)
         if reservation and reservation.fill(stored, owner, self._tags, self._producer.ttl, kind):
             return None
         return "snapshot" if reads.snapshot else "invalidated"
@@ -243,7 +245,11 @@ class Miss:
             raise flight.error
         elif is_newer and (stored := flight.stored) is not MISSING:
             self._verdict = ("hits", None)
-            return stored(None, self._args, self._kwargs) if isinstance(stored, Copies) else stored
+            if type(stored) is not Copies:
+                return stored
+            return stored.make(
+                *([stored.data] if stored.data else [None, self._args, self._kwargs])
+            )
         return self._reread()
 
     def _fallback(self, error: Exception) -> Any:

@@ -94,9 +94,9 @@ class Reads:
         """Returns those whose doubts must be settled before a fill."""
         return list(self._transactions) if self.is_dependent else []
 
-    def finish(self, table: Table, *, is_complete: bool) -> None:
-        """Follows the loader. `is_complete` says that the hooks have seen all its statements."""
-        if is_complete and not self.is_dependent and self._hits in (None, _native.dependent_hits()):
+    def finish(self, table: Table) -> None:
+        """Follows the loader, and decides whether it was independent."""
+        if not self.is_dependent and self._hits in (None, _native.dependent_hits()):
             self._transactions, self.snapshot, self.is_independent = set(), None, True
         elif not self.has_source:
             # It may have reached their rows by an unknown route, or queried them in another thread.

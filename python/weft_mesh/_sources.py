@@ -22,7 +22,8 @@ _PROBES: dict[str, Callable[[Any], object]] = {
 }
 _CLASS_ENDINGS = (
     *("Connection", "ConnectionHandler", "ConnectionProxy", "Cursor", "CursorWrapper"),
-    *("DatabaseWrapper", "Session", "connection", "cursor", "session"),
+    *("DatabaseWrapper", "Manager", "ManagerDescriptor", "Model", "QuerySet"),
+    *("Session", "connection", "cursor", "session"),
 )
 _CODE = (types.FunctionType, types.BuiltinFunctionType, types.ModuleType, type, _native.Function)
 # A loader in which this many searches have found nothing is searched only at the interval.
@@ -34,7 +35,9 @@ _MEMO_MAX = 4_096
 class _Searches:
     """The outcome of the searches in one loader's code."""
 
-    count, next_at, has_found = 0, 0.0, False
+    count, next_at = 0, 0.0
+    # Whether they have found anything of a database, and anything that has a transaction.
+    has_database = has_source = False
 
 
 def are_in_key(values: Iterable[object], key: str) -> bool:
@@ -53,13 +56,15 @@ def inputs(
     found, now = [*map(_sample, arguments)], _native.monotonic()
     function = _function_of(loader)
     searches = _searches(id(producer), id(getattr(function, "__code__", type(function))))
-    if searches.has_found or searches.count < _FIRST_SEARCHES or now >= searches.next_at:
+    if searches.has_source or searches.count < _FIRST_SEARCHES or now >= searches.next_at:
         searches.count, searches.next_at = searches.count + 1, now + _SEARCH_INTERVAL_S
         for value in map(_sample, _references.reachable(loader)):
-            if _is_row(value) or _package_of(type(value)):
+            if _is_row(value) or _package_of(type(value)) == "sqlalchemy":
                 found.append(value)
-                searches.has_found = True
-    return found, searches.has_found
+                searches.has_database = searches.has_source = True
+            elif _package_of(type(value)):
+                searches.has_database = True
+    return found, searches.has_database
 
 
 def report_transactions(loader: object, arguments: Iterable[object]) -> None:
@@ -100,11 +105,11 @@ def _sample(value: Any) -> object:
 
 
 def _is_row(value: object) -> bool:
-    return "__mapper__" in vars(kind := type(value)) or "_meta" in vars(kind)
+    return "__mapper__" in vars(type(value))
 
 
 def _package_of(kind: type) -> str:
-    """Returns the package of a connection, cursor or session, or else an empty string."""
+    """Returns the package of a connection, cursor, session or model, or else an empty string."""
     for base in kind.__mro__:
         if base.__name__.endswith(_CLASS_ENDINGS):
             package = str(base.__module__).partition(".")[0]

@@ -1,10 +1,10 @@
 """Decides whether and how a result can be stored."""
 
-import functools
 import itertools
 import operator
 import types
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from ._copies import Load, needs_copies, prepare
 from ._table import warn_once
@@ -18,8 +18,11 @@ _TEMPORARY_FILE = "_TemporaryFileWrapper"
 _READERS = ("__next__", "__anext__", "fetchall")
 
 
-class Copies(functools.partial[Any]):
-    """A stored result of which each hit gets a copy. The hit calls it with its own arguments."""
+class Copies(NamedTuple):
+    """A result of which each hit gets a copy. `make` takes `data`, or else the hit's arguments."""
+
+    make: Callable[..., Any]
+    data: bytes | None = None
 
 
 def encode(key: str, value: object, *, copy: bool | None, load: Load) -> object:
@@ -45,8 +48,7 @@ def _encode_other(key: str, value: object, copy: bool | None) -> object:
         import pickle  # Most workers do not need it.
 
         try:
-            data = pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
-            return Copies(lambda *_: pickle.loads(data))
+            return Copies(pickle.loads, pickle.dumps(value, pickle.HIGHEST_PROTOCOL))
         except (pickle.PicklingError, AttributeError, TypeError) as error:
             if not is_single_use:
                 message = f"cannot copy the value for the key {key[:80]!r}: {error}"
