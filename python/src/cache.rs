@@ -137,17 +137,20 @@ impl Store {
     }
 
     /// Like `get`, but also in a transaction that has written.
+    #[pyo3(signature = (key, owner, default, args = None, kwargs = None, hits = None))]
     fn get_committed<'py>(
         &self,
         key: &str,
         owner: u64,
         default: Bound<'py, PyAny>,
+        args: Option<&Bound<'py, PyTuple>>,
+        kwargs: Option<&Bound<'py, PyDict>>,
+        hits: Option<&Bound<'py, Hits>>,
     ) -> PyResult<Bound<'py, PyAny>> {
+        let call = args.map(|args| Call::new(None, args, kwargs));
+        let hits = hits.map_or_else(|| self.hits.get(), Bound::get);
         let found = self.find(default.py(), key.as_bytes(), owner)?;
-        found.map_or(Ok(default), |found| {
-            self.hits.get().add(1);
-            result_of(found, None)
-        })
+        found.map_or(Ok(default), |found| hit(found, call.as_ref(), hits))
     }
 
     /// Like `get_committed`, but counts no hit, and accepts an expired value in its grace period.
@@ -220,9 +223,7 @@ impl Store {
             callback::release(object);
             return Ok(None);
         }
-        hits.add(1);
-        DEPENDENT_HITS.add(kind & DEPENDENT);
-        result_of((object, kind), call).map(Some)
+        hit((object, kind), call, hits).map(Some)
     }
 
     #[cold]
@@ -337,6 +338,17 @@ impl Hits {
 #[pyfunction]
 pub(crate) fn dependent_hits() -> u64 {
     DEPENDENT_HITS.count()
+}
+
+#[inline(always)]
+fn hit<'py>(
+    found: Found<'py>,
+    call: Option<&Call<'_, 'py>>,
+    hits: &Hits,
+) -> PyResult<Bound<'py, PyAny>> {
+    hits.add(1);
+    DEPENDENT_HITS.add(found.1 & DEPENDENT);
+    result_of(found, call)
 }
 
 #[inline(always)]

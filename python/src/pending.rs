@@ -14,16 +14,17 @@ use crate::raw;
 
 /// The generation and number of a record, and the slot of each peer that has applied it.
 type Acks = (Option<(u64, u64)>, Vec<Option<u32>>);
+type Outcome = Result<Acks, String>;
 
 /// An operation of the peer, which starts when it is first polled.
 #[pyclass(frozen, module = "weft_mesh._native")]
 pub(crate) struct Pending {
-    future: Mutex<Pin<Box<dyn Future<Output = Result<Acks, String>> + Send>>>,
-    outcome: OnceLock<Result<Acks, String>>,
+    future: Mutex<Pin<Box<dyn Future<Output = Outcome> + Send>>>,
+    outcome: OnceLock<Outcome>,
 }
 
 impl Pending {
-    pub(crate) fn new(future: impl Future<Output = Result<Acks, String>> + Send + 'static) -> Self {
+    pub(crate) fn new(future: impl Future<Output = Outcome> + Send + 'static) -> Self {
         Self { future: Mutex::new(Box::pin(future)), outcome: OnceLock::new() }
     }
 }

@@ -13,6 +13,7 @@ import weakref
 import flask
 import pytest
 from django.conf import settings
+from django.core.paginator import Paginator
 from django.db import connection, models
 from django.http import (
     FileResponse,
@@ -495,3 +496,21 @@ def test_miss_imports_no_framework(tmp_path):
     with worker(tmp_path, source) as process:
         modules = process("list(sys.modules)")
     assert not {"django", "sqlalchemy", "starlette", "werkzeug", "pickle"} & set(modules)
+
+
+@pytest.mark.usefixtures("_library")
+def test_page_of_models_is_copied(cache):
+    first = cache.cached(lambda: Paginator(list(Book.objects.order_by("id")), 1).page(1))
+    for _ in range(3):
+        assert first()[0].title != "changed"
+        first()[0].title = "changed"
+    assert first.stats().hits == 5
+
+
+@pytest.mark.parametrize("create", [HttpResponse, flask.Response, responses.Response])
+def test_response_that_sets_a_cookie_is_reported(cache, caplog, create):
+    cache.get_or_load("without", create)
+    assert not caplog.text
+    (response := create()).set_cookie("token", "secret")
+    cache.get_or_load("with", lambda: response)
+    assert "sets a cookie" in caplog.text

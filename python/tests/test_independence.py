@@ -1,6 +1,7 @@
 """A function that uses no database is cached whatever the caller's transaction has done."""
 
 import asyncio
+import collections
 import contextlib
 import contextvars
 import functools
@@ -113,23 +114,32 @@ def test_function_that_calls_a_query_is_dependent(cache, orm, warm):
         assert contextvars.Context().run(cache.get, "page 1") == (0 if warm == "outer" else None)
 
 
-@pytest.mark.parametrize("form", ["omitted", "object", "closure", "get"])
+@pytest.mark.parametrize(
+    "form", ["omitted", "key function", "object", "tuple", "closure", "part", "helper", "get"]
+)
 def test_data_outside_the_key_is_dependent(cache, orm, form):
     class Row:
         id, name = 1, "uncommitted"
 
-    name = Row.name
+    def helper():
+        return name
+
+    name, pair = Row.name, collections.namedtuple("Pair", "id name")
     cache.get_or_load("row", lambda: orm.execute("SELECT 1"))
     load = {
         "omitted": lambda: cache.cached(key="{number}")(lambda number, name: name)(1, name),
         "object": lambda: cache.cached(key="{row.id}")(lambda row: row.name)(Row()),
+        "key function": lambda: cache.cached(key=lambda n, _: n)(lambda _, name: name)(1, name),
+        "tuple": lambda: cache.cached(key="{row.id}")(lambda row: row.name)(pair(1, name)),
         "closure": lambda: cache.get_or_load(1, lambda: name),
+        "part": lambda: cache.get_or_load(f"{name}s", lambda: name),
+        "helper": lambda: cache.get_or_load(1, lambda: helper() * 1),
         "get": lambda: cache.cached(hidden(lambda _: cache.get("row", name)))(1),
     }[form]
     with orm.batch():
         orm.write()
         assert load() == "uncommitted"
-    assert cache.get(1) is None
+    assert cache.stats().entries == 1
 
 
 @pytest.mark.usefixtures("orm")
@@ -168,3 +178,16 @@ def test_lazy_query_set_is_dependent(new_cache, tmp_path, form, copy):
             assert count() == 1
             transaction.set_rollback(True)
         assert count() == 0
+
+
+def test_lazy_query_set_shares_no_uncommitted_rows(cache, tmp_path):
+    items = cache.cached(lambda: Item.objects.all())
+    with databases(tmp_path):
+        with connection.schema_editor() as editor:
+            editor.create_model(Item)
+        _, hit = items(), items()
+        with transaction.atomic():
+            Item.objects.create()
+            assert len(hit) == 1
+            transaction.set_rollback(True)
+        assert (len(items()), items.stats().hits) == (0, 2)

@@ -4,7 +4,6 @@ Entries never expire, and the checker examines every read of every test. `apps.p
 describes the requests. Run pytest with `-rP` to see the counts.
 """
 
-import asyncio
 import contextlib
 import functools
 import itertools
@@ -15,7 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.exc import DBAPIError
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 import weft_mesh as weft
 from apps.postgres.checker import Exchange, WrongReadError, check
@@ -23,7 +21,6 @@ from apps.postgres.client import SERVICES, SURVIVORS, VICTIM, Client, gunicorn
 from apps.postgres.database import primary_and_standby
 from apps.postgres.protocol import DELAYS_S, ISOLATION_LEVELS, READ_COMMITTED, Key, Request
 from support import eventually
-from weft_mesh._orm.routines import rows_of
 from weft_mesh.sqlalchemy import invalidate_on_commit
 
 ROUNDS_PER_DELAY = 3
@@ -149,65 +146,6 @@ def test_nested_function_is_fresh_after_reads_during_commit(client):
             while not future.done():
                 client.read([key], SURVIVORS)
         client.wait_until_fresh([key])
-
-
-@pytest.fixture
-def probes(monkeypatch):
-    """Lists the statements that Weft sends itself."""
-    sent = []
-    monkeypatch.setattr(
-        "weft_mesh._orm.sqlalchemy.rows_of", lambda db, sql: sent.append(sql) or rows_of(db, sql)
-    )
-    monkeypatch.setattr("weft_mesh._orm.routines.CATALOG_AGE_MAX_S", 3_600)
-    assert weft.ready()
-    return sent
-
-
-@pytest.mark.xdist_group("sqlalchemy")
-@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
-def test_routine_is_checked_only_at_a_cached_call_which_keeps_its_hit(
-    cache, database, probes, driver
-):
-    number = next(database.unused_ids)
-    url = f"postgresql+{driver}://weft@127.0.0.1:{database.primary.info.port}/postgres"
-
-    @cache.cached(key="item")
-    async def item(db):
-        return await db.scalar(text(f"SELECT value FROM items WHERE id = {number}"))
-
-    async def main():
-        engine = create_async_engine(url)
-        async with AsyncSession(engine) as db:
-            assert await item(db) == 0
-            probes.clear()
-            for _ in range(3):
-                await db.execute(text("SELECT md5('reads')"))
-            assert not probes
-            assert [await item(db), await item(db), len(probes)] == [0, 0, 1]
-            await db.execute(text(f"SELECT set_item({number}, 1)"))
-            assert await item(db) == 1
-        await engine.dispose()
-
-    asyncio.run(main())
-    assert (item.stats().hits, item.stats().bypasses, cache.get("item")) == (2, 1, 0)
-
-
-@pytest.mark.xdist_group("sqlalchemy")
-def test_misses_share_one_probe_unless_a_view_calls_a_function(cache, database, probes):
-    database.primary.execute("CREATE DATABASE plain")
-    engine = create_engine(
-        f"postgresql+psycopg://weft@127.0.0.1:{database.primary.info.port}/plain"
-    )
-    for key in range(5):
-        with engine.connect() as db:
-            assert cache.get_or_load(key, lambda: db.scalar(text("SELECT 7"))) == cache.get(key)
-    with engine.connect() as db:
-        db.scalar(text("SELECT md5('reads')"))
-        with pytest.raises(DBAPIError, match="division"):
-            db.scalar(text("SELECT 1 / 0"))
-        assert cache.get_or_load("fallback", lambda: db and "default") == "default"
-    engine.dispose()
-    assert len(probes) == 1
 
 
 @pytest.mark.xdist_group("sqlalchemy")

@@ -10,7 +10,8 @@ import pytest
 from apps.postgres.database import new_primary
 from apps.shops.client import JOBS, WORKERS, Shop
 
-# Weft's own statement, at the first miss in a transaction of each process and database URL.
+# Weft's own statement. It follows a miss in a transaction that began before the call, and the first
+# other miss of each process and database URL.
 PROBE = 1
 
 
@@ -94,13 +95,13 @@ class Expected(NamedTuple):
 # request are hits, it also saves BEGIN and COMMIT or ROLLBACK.
 STEPS = {
     cached_view: Expected("prices", 23, 20, (92, 32 + 3 * PROBE), (100, 40 + 3 * PROBE)),
-    current_user: Expected("user_by_id", 23, 17, (198, 181), (122, 105)),
+    current_user: Expected("user_by_id", 23, 17, (198, 181 + 6 * PROBE), (122, 105 + 6 * PROBE)),
     # This is the first use of FastAPI's asynchronous engine.
-    cached_list: Expected("products_in", 12, 9, (36, 9), (54, 27 + 3 * PROBE)),
-    traced_function: Expected("label", 15, 12, (45, 9), (45, 9)),
-    redirect_after_post: Expected("products_in", 54, 27, (198, 117), (225, 144)),
+    cached_list: Expected("products_in", 12, 9, (36, 9 + 3 * PROBE), (54, 27 + 3 * PROBE)),
+    traced_function: Expected("label", 15, 12, (45, 9 + 3 * PROBE), (45, 9)),
+    redirect_after_post: Expected("products_in", 54, 27, (198, 117 + 27 * PROBE), (225, 144)),
     batch_job: Expected("exchange_rate", 500, 499, (1003, 1003), (514, 514)),
-    read_only_job: Expected("user_by_id", 100, 98, (103, 5 + PROBE), (112, 14 + PROBE)),
+    read_only_job: Expected("user_by_id", 100, 98, (103, 5 + 2 * PROBE), (112, 14 + 2 * PROBE)),
 }
 
 each_cached_step = pytest.mark.parametrize("script", STEPS)

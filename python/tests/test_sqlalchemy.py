@@ -235,6 +235,38 @@ def test_transaction_from_before_the_join_keeps_its_results_to_itself(
         assert (read(2), cache.stats().fills) == ("same", fills)
 
 
+def test_result_of_an_old_session_reaches_no_call_without_it(cache, engine, other):
+    @cache.cached(key="optional")
+    def name(db=None):
+        with contextlib.nullcontext(db) if db else Session(engine) as session:
+            return session.get(User, 1).name
+
+    weft.close()
+    with Session(engine) as db:
+        db.scalar(select(User.id))
+        other(writes=True)
+        assert [name(db), name(db), name()] == ["old", "old", "new"]
+
+
+def test_invalidation_is_repeated_after_the_commit_of_each_database(cache, engine, published):
+    second = create_engine("sqlite://")
+    event.listen(second, "commit", lambda _: published.append("commit"))
+    # The order of the commits differs between sessions.
+    for _ in range(20):
+        with Session(engine) as session, session.begin():
+            session.execute(RENAME)
+            cache.invalidate(1)
+            session.execute(text("DROP TABLE IF EXISTS t"), bind_arguments={"bind": second})
+        assert published[-1] == "1"
+
+
+def test_query_is_not_cached(cache, engine, caplog):
+    for _ in range(2):
+        with Session(engine) as session:
+            assert cache.get_or_load(1, functools.partial(session.query, User)).session is session
+    assert "a Query is not cached" in caplog.text
+
+
 def test_session_from_before_the_hooks_bypasses_after_a_change(tmp_path, engine):
     source = f"""
         from sqlalchemy import create_engine

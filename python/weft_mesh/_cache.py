@@ -105,6 +105,8 @@ class Cache:
         text = simple_text(key) or describe("key", key)[0]
         value = self._table.store.get(text, ANY_OWNER, MISSING)
         if value is MISSING:
+            if _transactions.has_written() and _transactions.settle_own():
+                return self.get(key, default)
             check_key(text)
             is_bypassed = self._table.open() is None or _transactions.has_written()
             self._table.counts.add("bypasses" if is_bypassed else "misses")

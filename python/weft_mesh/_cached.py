@@ -319,7 +319,8 @@ class Cached(_native.Function, Generic[P, R]):
             )
         # The library warns of a cache that invalidates tags, and has only values without any.
         tags = tags[:TAGS_MAX] or ([alias(key)] if self._table.has_aliases else [])
-        return Miss(self._producer, key, owner, tags, Call(args, kwargs, self._is_in_key))
+        call = Call(args, kwargs, None if self._key_function else self._is_in_key)
+        return Miss(self._producer, key, owner, tags, call)
 
     def _shifted_tags(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str) -> list[str]:
         """Returns the tags that invalidate a call, however a wrapper has moved its arguments."""
@@ -338,8 +339,7 @@ class Cached(_native.Function, Generic[P, R]):
     def _is_in_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
         """Returns whether a call passes only key values, none of which the template omits."""
         names = {*self._signature.positional[: len(args)], *kwargs}
-        is_named = len(names) == len(args) + len(kwargs) and names.issubset(self._used)
-        has_all = is_named or self._key_function is not None
+        has_all = len(names) == len(args) + len(kwargs) and names <= self._key.whole_parameters
         return has_all and all(map(has_key_type, (*args, *kwargs.values())))
 
     def _method_attribute(self, instance: object, name: str) -> Any:

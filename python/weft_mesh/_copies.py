@@ -15,6 +15,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from ._references import bound_to
+from ._table import warn_once
+from ._transactions import has_written
 
 # More classes than an application's results normally have. Others are examined again.
 _CLASSES_MAX = 1024
@@ -23,6 +25,7 @@ _BASES = (collections.OrderedDict, dict, list, set, tuple, frozenset, object)
 _LOADERS = (functools.partial, types.FunctionType, types.MethodType)
 # Applications sometimes delete this attribute to serialise a mapped object.
 _MAPPED_STATE = "_sa_instance_state"
+_SET_COOKIE = ("set-cookie", b"set-cookie")
 # The first row that names a base class or a method says how an object is copied. Names need no
 # import of a framework. Pickle and `deepcopy` would evaluate or empty a QuerySet.
 _ROLES = (
@@ -30,6 +33,7 @@ _ROLES = (
     ("query_set", "django.QuerySet django.RawQuerySet"),
     ("response", "django.HttpResponseBase starlette.Response werkzeug.Response"),
     ("container", "builtins.dict builtins.list builtins.set builtins.tuple builtins.frozenset"),
+    ("page", "django.Page flask_sqlalchemy.Pagination"),
     ("part", "django.ModelState django.ResponseHeaders django.View werkzeug.Headers"),
     ("part", "starlette.BackgroundTask starlette.Headers"),
     ("row", "sqlalchemy.BaseRow"),
@@ -64,7 +68,7 @@ def needs_copies(value: object) -> bool:
         roles = {it: _describe(it)[0] for it in set(map(type, level))}
         if any(it in ("model", "query_set", "response") for it in roles.values()):
             return True
-        kinds = {kind for kind, role in roles.items() if role in ("container", "row")}
+        kinds = {kind for kind, role in roles.items() if role in ("container", "page", "row")}
         found = {id(it): it for it in level if type(it) in kinds and id(it) not in seen}
         seen.update(found)
         level = gc.get_referents(*found.values())
@@ -140,7 +144,7 @@ class _Copier:
             items = [self._copy(it, is_deep) for it in value]
             is_same = all(map(operator.is_, items, value))
             return value if is_same else base.__new__(type(value), items)
-        if role in ("container", "query_set", "response", "part"):
+        if role in ("container", "query_set", "response", "page", "part"):
             return self._copy_object(value, role, base, is_deep)
         return self._copy_other(value, role, is_deep)
 
@@ -225,6 +229,12 @@ def _check_response(values: dict[str, Any], copied: dict[str, Any]) -> None:
     is_streamed = "direct_passthrough" in values and type(values["response"]) not in (list, tuple)
     if is_streamed or "_iterator" in values or "body_iterator" in values:
         raise TypeError("a streaming response can be sent only once")
+    headers = values.get("raw_headers") or getattr(values.get("headers"), "_list", ())
+    if values.get("cookies") or any(it.lower() in _SET_COOKIE for it, _ in headers):
+        warn_once(
+            "a cached response sets a cookie, which every caller with its key gets; if that is for "
+            "one visitor, set it outside the cached function"
+        )
     request, replaced = values.get("_request"), copied.get("_request")
     # REST framework has its own request, and needs it only for HTML.
     if "html" in (values.get("accepted_media_type") or ""):
@@ -236,6 +246,10 @@ def _check_response(values: dict[str, Any], copied: dict[str, Any]) -> None:
 def _fetch_once(stored: Any, query_set: Any) -> None:
     """Evaluates a caller's copy of a lazy QuerySet. Only the first to do so runs the query."""
     del query_set._fetch_all, query_set.__deepcopy__
+    if stored._result_cache is None and has_written():
+        # Other callers must not get uncommitted rows.
+        query_set._fetch_all()
+        return
     if stored._result_cache is None:
         # Other threads must not see it half evaluated.
         (private := _Copier(Load(), {}, is_storing=True).run(stored))._fetch_all()

@@ -41,8 +41,8 @@ class Call(NamedTuple):
 
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
-    # Returns whether the key contains all of them.
-    is_in_key: Callable[[tuple[Any, ...], dict[str, Any]], bool]
+    # Returns whether the key contains all of them. A key function has none.
+    is_in_key: Callable[[tuple[Any, ...], dict[str, Any]], bool] | None
 
 
 class Miss:
@@ -51,6 +51,8 @@ class Miss:
     # Whether any load that the caller finds from now on began after its call.
     _has_waited = False
     _private_waits = 0
+    # Whether its transaction has written. It still loads, since the result may be independent.
+    _is_writer = False
     # How the call will be counted. A lookup counts its own hit.
     _verdict: tuple[Outcome, Reason | None] | None = ("misses", "error")
 
@@ -64,8 +66,6 @@ class Miss:
     ) -> None:
         self._producer, self._table, self._call = producer, producer.table, call
         self._key, self._owner, self._tags = check_key(key), owner, tags
-        self._args = call.args if call else None
-        self._kwargs = call.kwargs if call else None
         self._arrival = next(sequence)
 
     def load(self, loader: Callable[[], Any]) -> Any:
@@ -74,14 +74,14 @@ class Miss:
             try:
                 while mine := self._new_flight():
                     with mine:
+                        _settle(mine)
                         if (flight := self._board(mine, is_async=False)) is not mine:
                             flight.wait(mine)
                         if mine in (flight, flight.heir):
                             if (found := self._prepare(mine)) is not MISSING:
                                 return found
                             value = loader()
-                            for transaction in mine.reads.used():
-                                transaction.settle()
+                            _settle(mine)
                             return self._fill(mine, value)
                     if (found := self._outcome(flight)) is not MISSING:
                         return found
@@ -95,18 +95,16 @@ class Miss:
         """Like `load`. If the loading task is cancelled, the newest waiting one takes over."""
         with self._counting(loader):
             try:
-                for transaction in _transactions.entered():
-                    await transaction.settle_async()
                 while mine := self._new_flight():
                     with mine:
+                        await _settle_async(mine)
                         if (flight := self._board(mine, is_async=True)) is not mine:
                             await flight.wait_async(mine)
                         if mine in (flight, flight.heir):
                             if (found := self._prepare(mine)) is not MISSING:
                                 return found
                             value = await loader()
-                            for transaction in mine.reads.used():
-                                await transaction.settle_async()
+                            await _settle_async(mine)
                             return self._fill(mine, value)
                     if (found := self._outcome(flight)) is not MISSING:
                         return found
@@ -121,7 +119,7 @@ class Miss:
         """Finds the load's sessions and connections, and counts the call when it ends."""
         _orm.install()
         call, self._is_keyed, self._is_independent = self._call, False, False
-        self._args = self._args if call else (loader,)
+        self._args, self._kwargs = (call.args, call.kwargs) if call else ((loader,), {})
         given = [*call.args, *call.kwargs.values()] if call else [*_references.bound_to(loader)]
         _sources.report_transactions(loader, given)
         self._inputs = given
@@ -130,7 +128,7 @@ class Miss:
             self._inputs, has_database = _sources.inputs(self._producer, loader, given)
             self._is_keyed = not has_database and (
                 call.is_in_key(call.args, call.kwargs)
-                if call
+                if call and call.is_in_key
                 else _sources.are_in_key(given, self._key)
             )
         try:
@@ -145,18 +143,17 @@ class Miss:
         """Returns None if the caller must not use the cache."""
         if (flights := self._table.open()) is None:
             self._verdict = ("bypasses", "joining" if _peer.may_cache() else "off")
-        # A load can turn out to be independent of the caller's writes.
-        elif _transactions.has_written(is_independent=self._is_keyed):
-            self._verdict = ("bypasses", "transaction")
-        else:
-            reservation = self._table.store.reserve(self._key)
-            reads = _reads.Reads(self._inputs, is_keyed=self._is_keyed)
-            slot = (self._key, self._owner, reads.has_connection())
-            return Flight(self._table, flights, slot, self._arrival, reservation, reads)
-        return None
+            return None
+        reservation = self._table.store.reserve(self._key)
+        reads = _reads.Reads(self._inputs, is_keyed=self._is_keyed)
+        slot = (self._key, self._owner, reads.has_connection())
+        return Flight(self._table, flights, slot, self._arrival, reservation, reads)
 
     def _board(self, mine: Flight, *, is_async: bool) -> Flight:
         """Returns the flight to wait for, or `mine` if the caller must run the loader."""
+        if is_writer := mine.reads.forbids_hits(can_await=is_async):
+            self._verdict = ("bypasses", "transaction")
+        self._is_writer = is_writer
         if mine.reads.has_written():
             return mine
         flight = mine.flights.setdefault(mine.slot, mine)
@@ -175,12 +172,12 @@ class Miss:
     def _prepare(self, mine: Flight) -> Any:
         """Precedes the call of the loader. Returns a value if that has become unnecessary."""
         mine.needs.clear()
-        if mine.reads.has_written():
+        if self._is_writer:
             return MISSING
         if (found := self._reread()) is not MISSING:
             return found
         if scope := mine.reads.choose_scope(self._table):
-            if (found := self._read(self._owner ^ scope.mask())) is not MISSING:
+            if (found := self._read(self._owner ^ mine.reads.mask)) is not MISSING:
                 scope.use()
         elif self._table.store.contains(self._key):
             self._table.count_collision()
@@ -192,7 +189,7 @@ class Miss:
 
     def _read(self, owner: int) -> Any:
         store, counts = self._table.store, self._producer.counts
-        value = store.get(self._key, owner, MISSING, self._args, self._kwargs, counts)
+        value = store.get_committed(self._key, owner, MISSING, self._args, self._kwargs, counts)
         if value is not MISSING:
             self._verdict = None
         return value
@@ -204,24 +201,25 @@ class Miss:
             flight.reads.is_dependent = True
         flight.reads.finish(self._table)
         self._is_independent = flight.reads.is_independent
+        if flight.reads.has_written():
+            self._verdict = ("bypasses", "transaction")
+            return self._checked(value)
         flight.stored = encode(self._key, value, copy=self._producer.copy, load=self._load)
         flight.is_private = flight.stored is MISSING
         if not (reason := self._store(flight)):
             self._producer.counts.add("fills")
-        self._verdict = ("bypasses" if reason == "transaction" else "misses", reason)
+        self._verdict = ("misses", reason)
         return value
 
     def _store(self, flight: Flight) -> Reason | None:
         """Returns why the result was not stored, if it was not."""
         reads, stored, owner = flight.reads, flight.stored, self._owner
-        if reads.has_written():
-            return "transaction"
         if stored is MISSING or reads.is_stale:
             return "value" if stored is MISSING else "error"
         reservation, is_scoped = flight.reservation(), False
         if (scope := reads.scope) and reads.snapshot and reads.snapshot is scope.snapshot:
             reservation = reads.snapshot.reserve_late(self._table, self._key) or flight.own
-            owner, is_scoped = owner ^ scope.mask(), True
+            owner, is_scoped = owner ^ reads.mask, True
             # Another transaction will replace the entry, which is no fault of the program.
             self._table.count_collision(-1)
         kind = (type(stored) is Copies, reads.is_independent, is_scoped)
@@ -255,7 +253,8 @@ class Miss:
     def _fallback(self, error: Exception) -> Any:
         """Returns the last value, if it has expired within the grace period."""
         table = self._table
-        if not table.options.grace or _transactions.has_written() or table.open() is None:
+        is_writer = self._is_writer or any(it.has_written for it in _transactions.entered())
+        if not table.options.grace or is_writer or table.open() is None:
             return MISSING
         value = table.store.get_fallback(self._key, self._owner, MISSING, self._args, self._kwargs)
         if value is not MISSING:
@@ -265,3 +264,13 @@ class Miss:
                 message = "a load failed, so the cache %r serves an expired value"
                 _peer.logger.warning(message, table.name, exc_info=error)
         return value
+
+
+def _settle(flight: Flight) -> None:
+    for transaction in flight.reads.in_doubt():
+        transaction.settle()
+
+
+async def _settle_async(flight: Flight) -> None:
+    for transaction in flight.reads.in_doubt():
+        await transaction.settle_async()

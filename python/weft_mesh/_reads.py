@@ -24,10 +24,10 @@ class Reads:
     snapshot: Snapshot | None = None
     # A transaction that is too old for the cache, and for which alone the result is stored.
     scope: Transaction | None = None
+    # Distinguishes the owner of such a result.
+    mask = 0
     # Whether the load has used an expired value.
     is_stale = False
-    # Whether it has been seen to use any transaction.
-    has_source = False
     # Whether it has used a database or a result that may have come from one.
     is_dependent = False
     # Known when the loader has returned.
@@ -36,8 +36,10 @@ class Reads:
     rows: tuple[object, ...] = ()
 
     def __init__(self, arguments: Iterable[object], *, is_keyed: bool) -> None:
-        self._number, self._enclosing = next(sequence), current_load.get()
+        self.number, self._enclosing = next(sequence), current_load.get()
         self._transactions: set[Transaction] = set()
+        # Those that the load has been seen to use, or has among its inputs.
+        self.used: set[Transaction] = set()
         self._nearby = nearby()
         for transaction in entered():
             self.add([transaction], transaction.snapshot)
@@ -50,18 +52,19 @@ class Reads:
             current_load.reset(token)
         self.is_dependent |= not is_keyed
         # A hit runs no Python code, except for a writer, so any thread's could be the load's.
-        self._hits = None if self.has_written() else _native.dependent_hits()
+        is_writer = any(it.has_written for it in entered())
+        self._hits = None if is_writer else _native.dependent_hits()
 
     def begin(self) -> None:
         """Records the transactions that the caller uses from now on."""
         current_load.set(self)
-        running.add(self._number)
+        running.add(self.number)
         for hook in load_hooks:
             hook()
 
     def end(self) -> None:
         """Passes everything on to the load that has called this one."""
-        running.discard(self._number)
+        running.discard(self.number)
         for hook in load_hooks:
             hook()
         enclosing, self._enclosing = self._enclosing, None
@@ -71,34 +74,40 @@ class Reads:
         if enclosing:
             enclosing.add(self._transactions, self.snapshot)
             enclosing.is_stale |= self.is_stale
-            enclosing.has_source |= self.has_source
+            enclosing.used |= self.used
 
     def add(self, transactions: Iterable[Transaction], snapshot: Snapshot | None) -> None:
         """Records that the load has read in these transactions."""
         for transaction in list(transactions):
             if transaction not in self._transactions:
-                self._transactions -= self._finished()
+                self._transactions -= (finished := self._finished())
+                self.used -= finished
                 self._transactions.add(transaction)
-        if snapshot and snapshot.number < (self.snapshot.number if self.snapshot else self._number):
+        if snapshot and snapshot.number < (self.snapshot.number if self.snapshot else self.number):
             self.snapshot = snapshot
 
     def choose_scope(self, table: Table) -> Transaction | None:
         """Returns the caller's transaction, if it began before this process could cache."""
-        known = (*self._transactions, *(() if self.has_source else self._nearby))
+        known = (*self._transactions, *(() if self.used else self._nearby))
         oldest = min((it for it in known if it.snapshot), key=lambda it: it.number, default=None)
         if oldest and oldest.snapshot and oldest.snapshot.is_late(table):
-            self.scope = oldest
+            # A call that is given the session must not share with one that is only near it.
+            self.scope, self.mask = oldest, hash(f"{oldest.serial} {bool(self.used)}") % 2**64
         return self.scope
 
-    def used(self) -> list[Transaction]:
-        """Returns those whose doubts must be settled before a fill."""
-        return list(self._transactions) if self.is_dependent else []
+    def in_doubt(self) -> list[Transaction]:
+        """Returns those that the caller must settle, before it takes a hit or makes a fill."""
+        return [it for it in self._transactions.copy() if it.may_ask(is_used=it in self.used)]
+
+    def forbids_hits(self, *, can_await: bool) -> bool:
+        """Returns whether the loader would read uncommitted data, which no cache has."""
+        return any(it.forbids_hits(can_await=can_await) for it in self._transactions.copy())
 
     def finish(self, table: Table) -> None:
         """Follows the loader, and decides whether it was independent."""
         if not self.is_dependent and self._hits in (None, _native.dependent_hits()):
             self._transactions, self.snapshot, self.is_independent = set(), None, True
-        elif not self.has_source:
+        elif not self.used:
             # It may have reached their rows by an unknown route, or queried them in another thread.
             for it in (*self._nearby, *nearby()):
                 self.add(
@@ -118,7 +127,7 @@ class Reads:
     def _finished(self) -> set[Transaction]:
         """Returns those that the loader has both begun and ended, as it does for any caller."""
         ended = (it for it in self._transactions.copy() if not it.is_open)
-        return {it for it in ended if it.number > self._number}
+        return {it for it in ended if it.number > self.number}
 
 
 def note_stale_read() -> None:

@@ -26,8 +26,8 @@ _ATOMS = frozenset({bool, bytes, float, int, str, type(None), types.BuiltinFunct
 _WRAPPERS = frozenset({classmethod, property, staticmethod, types.MethodType})
 # These packages have hooks, so the connections inside their objects are already tracked.
 _OPAQUE = ("django.db.", "django.utils.connection.", "sqlalchemy.", f"{__package__}.")
-# Code uses these without naming them. The last two are behind Flask's `g` and `current_app`.
-_LINKS = ("__call__", "__wrapped__", "_LocalProxy__wrapped", "app")
+# Code uses these without naming them. The last three are behind the proxies of Django and Flask.
+_LINKS = ("__call__", "__wrapped__", "_wrapped", "_LocalProxy__wrapped", "app")
 _SLOTS = (types.GetSetDescriptorType, types.MemberDescriptorType)
 
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import re
 import types
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -25,7 +26,7 @@ _CLASS_ENDINGS = (
     *("DatabaseWrapper", "Manager", "ManagerDescriptor", "Model", "QuerySet"),
     *("Session", "connection", "cursor", "session"),
 )
-_CODE = (types.FunctionType, types.BuiltinFunctionType, types.ModuleType, type, _native.Function)
+_CODE = (types.BuiltinFunctionType, types.ModuleType, type, _native.Function)
 # A loader in which this many searches have found nothing is searched only at the interval.
 _FIRST_SEARCHES = 8
 _SEARCH_INTERVAL_S = 1.0
@@ -40,13 +41,20 @@ class _Searches:
     has_database = has_source = False
 
 
-def are_in_key(values: Iterable[object], key: str) -> bool:
-    """Returns whether each of a loader's values is code, or has its text in the key."""
-    try:
-        data = (it for it in values if not issubclass(type(it), _CODE))
-        return all(_keys.has_key_type(it) and _keys.describe("key", it)[0] in key for it in data)
-    except (TypeError, ValueError):
-        return False
+def are_in_key(values: list[object], key: str) -> bool:
+    """Returns whether each value, and each that a function among them encloses, is in the key."""
+    pending = [*values]
+    for value in pending:
+        if type(value) is types.FunctionType:
+            pending += (it for it in _references.bound_to(value) if id(it) not in map(id, pending))
+        elif not issubclass(type(value), _CODE):
+            try:
+                text = _keys.has_key_type(value) and _keys.describe("key", value)[0]
+            except (TypeError, ValueError):
+                return False
+            if not (text and text in key and _words(text) <= _words(key)):
+                return False
+    return True
 
 
 def inputs(
@@ -76,6 +84,10 @@ def report_transactions(loader: object, arguments: Iterable[object]) -> None:
                 if probe(getattr(value, "connection", value)):
                     name = getattr(_function_of(loader), "__qualname__", "a loader")
                     _transactions.report(f"{name} uses a {package} connection in a transaction")
+
+
+def _words(text: str) -> set[str]:
+    return set(re.findall(r"[^\W_]+", text))
 
 
 def _function_of(loader: object) -> object:

@@ -40,6 +40,7 @@ class Template:
             raise ValueError(f"invalid {role} template {text!r}: {error}") from None
         self.text, self._role, self._signature, self._fields = text, role, signature, fields
         self.parameters = {field.parameter for field in fields}
+        self.whole_parameters = {field.parameter for field in fields if not field.attributes}
         # The literal parts, which are all that distinguishes the keys of two templates.
         self.shape = (prefix, *(field.suffix for field in fields))
         # A value ends at the first character of the text after it, unless that is escaped.

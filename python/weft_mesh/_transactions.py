@@ -6,6 +6,9 @@ One that is *in doubt* has run a query that can write, and its database is asked
 """
 
 import operator
+import os
+import sys
+import threading
 import weakref
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
@@ -28,8 +31,8 @@ _ROUNDS_MAX = 4
 _ROLLBACK_STATES = ("40001", "40P01")
 
 _IS_OPEN = operator.attrgetter("is_open")
-# The levels of doubt. One about a view is settled before a fill, and the other also before a hit.
-ABOUT_VIEW, ABOUT_ROUTINE = 1, 2
+# The levels of doubt. Either is settled before a fill, and the second also before a hit.
+ABOUT_UNSEEN, ABOUT_ROUTINE = 1, 2
 
 # Waits until another process has the peer's invalidations.
 Wait = Callable[[Peer], None]
@@ -50,7 +53,8 @@ current_load: ContextVar["Load | None"] = ContextVar("weft_mesh_reads", default=
 class Load(Protocol):
     """What a running load records. See `_reads.Reads`."""
 
-    has_source: bool
+    number: int
+    used: set["Transaction"]
     is_dependent: bool
     is_stale: bool
     rows: tuple[object, ...]
@@ -64,17 +68,19 @@ class Transaction:
 
     is_open, has_written, has_connection = True, False, True
     doubt = 0
+    # Whether the database has refused a probe, so that no query can read the transaction's writes.
+    is_aborted = False
+    # Whether only a coroutine can use its connection.
+    is_async = False
+    # The process, thread and task of the latest doubt. Each doubt has a new tuple.
+    _doubter: tuple[object, ...] = (None,)
     _writer: _native.Writer | None = None
 
     def __init__(self, snapshot: Snapshot | None, *, is_block: bool = False) -> None:
         self.snapshot, self.is_block = snapshot, is_block
         self.number = snapshot.number if snapshot else next(sequence)
         self.pending: set[Change] = set()
-        self._reference, self._serial = weakref.ref(self), next(sequence)
-
-    def mask(self) -> int:
-        """Returns what distinguishes the owner of an entry that only this transaction may read."""
-        return hash(f"transaction {self._serial}") % 2**64
+        self._reference, self.serial = weakref.ref(self), next(sequence)
 
     def enter(self) -> None:
         """Applies the transaction to the later calls of this thread, task or greenlet."""
@@ -86,29 +92,42 @@ class Transaction:
     def write(self) -> None:
         """Makes the caller bypass the caches until the transaction ends."""
         if not self.has_written:
-            self.has_written, self.doubt, self._writer = True, 0, _native.Writer()
+            self.has_written, self.doubt = True, 0
+            self._writer = _native.Writer() if self.is_open else None
         self.enter()
 
     def suspect(self, level: int) -> None:
         """Records a query that may have written."""
-        self.doubt = max(self.doubt, level)
+        self.doubt, self._doubter = max(self.doubt, level), _caller()
         if level == ABOUT_ROUTINE:
             self._writer = self._writer or _native.Writer()
             self.enter()
 
     def may_have_written(self) -> bool:
         """Returns whether its data must be kept out of the caches."""
-        return self.has_written or self.doubt == ABOUT_ROUTINE
+        return self.has_written or (self.doubt == ABOUT_ROUTINE and self._doubter[0] == os.getpid())
+
+    def forbids_hits(self, *, can_await: bool = True) -> bool:
+        """Returns whether a query of the caller could return uncommitted data."""
+        is_readable = not self.is_aborted and (can_await or not self.is_async)
+        return self.has_written or (is_readable and self.may_have_written())
+
+    def may_ask(self, *, is_used: bool = False) -> bool:
+        """A caller that has only inherited the transaction could disturb its owner's statements."""
+        if not (self.doubt and self.is_open):
+            return False
+        return self._doubter[0] == os.getpid() if is_used else self._doubter == _caller()
 
     def ask(self) -> bool | None:
         """Returns whether the database has seen a write, or None if it cannot be asked now."""
 
     def settle(self) -> None:
-        """Ends the doubt if possible."""
-        if self.doubt and self.is_open and (has_written := self.ask()) is not None:
-            self.doubt, self._writer = 0, self._writer if self.has_written else None
-            if has_written:
-                self.write()
+        """Ends the doubt if possible. See `may_ask`."""
+        doubter = self._doubter
+        if has_written := self.ask():
+            self.write()
+        elif has_written is not None and doubter is self._doubter and not self.has_written:
+            self.doubt, self._writer = 0, None
 
     async def settle_async(self) -> None:
         """Like `settle`, for a caller that can await an asynchronous driver."""
@@ -121,7 +140,8 @@ class Transaction:
         elif self._writer:
             self.enter()
         if load := current_load.get():
-            load.has_source = load.is_dependent = True
+            load.is_dependent = True
+            load.used.add(self)
             load.add([self], self.snapshot)
 
     def defer(self, changes: Iterable[Change]) -> None:
@@ -206,12 +226,19 @@ def has_written(
         for hook in nearby_hooks:
             hook()
     for reference in _entered.get():
-        if (it := reference()) and it._writer and (it.is_block or not is_independent):
-            it.settle()
-            if it.is_open and it.may_have_written():
-                note_dependence()
-                return True
+        it = reference()
+        if it and it._writer and (it.is_block or not is_independent) and it.forbids_hits():
+            note_dependence()
+            return True
     return False
+
+
+def settle_own() -> bool:
+    """Settles the doubts that the caller has raised. Returns whether it can now have hits."""
+    for transaction in entered():
+        if transaction.may_ask():
+            transaction.settle()
+    return not has_written()
 
 
 def note_dependence() -> None:
@@ -254,6 +281,12 @@ def invalidate(change: Change) -> None:
 async def invalidate_async(change: Change) -> None:
     """Like `invalidate`. Cancelling it abandons only the wait."""
     await _peer.hand_over_async(publish(change))
+
+
+def _caller() -> tuple[object, ...]:
+    asyncio = sys.modules.get("asyncio")
+    loop = getattr(asyncio, "_get_running_loop", lambda: None)()
+    return os.getpid(), threading.get_ident(), asyncio and loop and id(asyncio.current_task(loop))
 
 
 def _is_old(change: Change) -> bool:

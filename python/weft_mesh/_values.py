@@ -62,7 +62,7 @@ def _encode_other(key: str, value: object, copy: bool | None) -> object:
         warn_once(f"the callers of a cached function share one position in its {kind}")
         return value
     if not isinstance(value, _REFUSED):
-        warn_once(f"a {kind} is not cached, as callers would share its position; return its data")
+        warn_once(f"a {kind} is not cached, as callers would share its state; return its data")
         return MISSING
     if isinstance(value, types.CoroutineType):
         value.close()
@@ -82,10 +82,10 @@ def _is_single_use(value: object) -> bool:
 
 def _has_position(kind: type) -> bool:
     classes = kind.__mro__
-    # A mock has every method. Django's cursor has none, and forwards them.
+    # A mock has every method. Django's cursor has none, and a Query is tied to one session.
     modules = {it.__module__ for it in classes}
     return modules.isdisjoint(("unittest.mock", "mock.mock")) and (
-        "django.db.backends.utils" in modules
+        not modules.isdisjoint(("django.db.backends.utils", "sqlalchemy.orm.query"))
         or types.CoroutineType in classes
         or kind.__name__ == _TEMPORARY_FILE
         or any(name in vars(it) for it in classes for name in _READERS)

@@ -18,7 +18,7 @@ from .. import _peer
 from .._snapshots import Snapshot
 from .._transactions import current_load, note_dependence, report
 from . import wrapping
-from .routines import Statements, rows_of
+from .routines import BROKEN, Statements, rows_of, status_of
 from .wrapping import Method, around
 
 # The attribute of a connection that has its transaction, or None.
@@ -37,12 +37,8 @@ class _Transaction(Statements):
         self._owner: Any = weakref.ref(connection)
         self.vendor, self.database = connection.vendor, connection.alias
 
-    def ask(self) -> bool | None:
-        is_usable = (owner := self._owner()) and owner.connection and not owner.needs_rollback
-        return super().ask() if is_usable else None
-
-    def driver_info(self) -> object:
-        return getattr(self._owner().connection, "info", None)
+    def status(self) -> int:
+        return status_of(it) if (it := getattr(self._owner(), "connection", None)) else BROKEN
 
     def query(self, statement: str) -> list[list[str]]:
         with self._owner().wrap_database_errors:
@@ -108,13 +104,16 @@ def _watch(connection: BaseDatabaseWrapper, **_: object) -> None:
         connection.execute_wrappers.insert(0, _execute)
 
 
-def _bulk_method(name: str) -> property:
-    def get(cursor: CursorWrapper) -> object:
-        method = getattr(cursor.cursor, name)
+class _BulkMethod:
+    """Exists only if the driver has the method. Unlike a property, a test can replace it."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, cursor: Any, _owner: type) -> object:
+        method = getattr(cursor.cursor, self._name)
         _write(cursor)
         return method
-
-    return property(get)
 
 
 @around(CursorWrapper, "callproc")
@@ -186,7 +185,7 @@ def _watch_existing() -> None:
 
 if wrapping.is_enabled:
     for _name in _BULK_METHODS:
-        setattr(CursorWrapper, _name, _bulk_method(_name))
+        setattr(CursorWrapper, _name, _BulkMethod(_name))
     connection_created.connect(_watch)
     # Reading `connections` before Django does could load partial settings.
     if "settings" in vars(connections):

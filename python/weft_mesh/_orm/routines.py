@@ -12,7 +12,7 @@ from typing import Any
 
 from .._native import monotonic
 from .._table import warn_once
-from .._transactions import ABOUT_ROUTINE, ABOUT_VIEW, Transaction, current_load
+from .._transactions import ABOUT_ROUTINE, ABOUT_UNSEEN, Transaction, current_load
 from .sql import MEMO_LENGTH_MAX, Kind, kind_of, memoised_kind_of, plain_name, routines_in
 
 # PostgreSQL assigns a transaction's ID at its first write.
@@ -23,8 +23,8 @@ _HAS_VIEWS = (
     "WHERE refclassid = 'pg_proc'::regclass AND refobjid >= 16384 AND prolang <> 13 "
     "AND classid IN ('pg_rewrite'::regclass, 'pg_policy'::regclass))"
 )
-# In libpq, the state of a connection that is idle in a valid transaction.
-_IN_TRANSACTION = 2
+# The states of a connection in libpq: idle in a transaction, in a failed one, and broken.
+IN_TRANSACTION, FAILED, BROKEN = 2, 3, 4
 # The SQLSTATE of a statement in a transaction that has already failed.
 _ABORTED = "25P02"
 _WRITING_FUNCTIONS = (
@@ -51,6 +51,9 @@ class _Catalog:
     # For MySQL.
     functions: frozenset[str] = frozenset()
     views: tuple[tuple[str, str], ...] = ()
+
+    def may_have_views(self) -> bool:
+        return self.has_views or _is_old(self)
 
     def writer_in(self, statement: str) -> str | None:
         """Returns such a function that the statement calls, directly or through views."""
@@ -81,7 +84,7 @@ class Statements(Transaction):
 
     def note(self, statement: object, *, is_lazy: bool = False) -> None:
         """Precedes a statement. A lazy one has a server-side cursor, and runs later."""
-        load = current_load.get()
+        load, self.is_aborted = current_load.get(), False
         if self.has_written or not isinstance(statement, str):
             return self.use(writes=True)
         kind = (memoised_kind_of if len(statement) <= MEMO_LENGTH_MAX else kind_of)(statement)
@@ -94,12 +97,12 @@ class Statements(Transaction):
                 # A load has read its own cursors when it ends.
                 is_pending = (is_lazy or kind is Kind.CURSOR) and not load
                 self.write() if is_pending else self.suspect(ABOUT_ROUTINE)
-            elif load and ((it := _catalog(self.database)).has_views or _is_old(it)):
-                # This query or an earlier one may have written through a view.
-                self.suspect(ABOUT_VIEW)
+            elif load and (self.number < load.number or _catalog(self.database).may_have_views()):
+                # The caller may have used the driver's own cursor, and a view can write.
+                self.suspect(ABOUT_UNSEEN)
         elif self.vendor in ("mariadb", "mysql"):
             self._check_in_mysql(statement)
-        if load or self.doubt:
+        if load:
             self.use()
 
     def prepare(self, statement: object) -> None:
@@ -117,22 +120,24 @@ class Statements(Transaction):
             it.expires_at = monotonic() + CATALOG_AGE_MAX_S
 
     def ask(self) -> bool | None:
-        if getattr(self.driver_info(), "transaction_status", _IN_TRANSACTION) != _IN_TRANSACTION:
+        if (status := self.status()) != IN_TRANSACTION:
+            self.is_aborted = status in (FAILED, BROKEN)
             return None
         is_old = _is_old(catalog := _catalog(self.database))
         try:
             [row] = self.query(f"{_HAS_WRITTEN}, {_HAS_VIEWS}" if is_old else _HAS_WRITTEN)
         except Exception as error:
-            if getattr(error.__cause__, "sqlstate", None) == _ABORTED:
-                return None
-            # Concealing the error would let the application commit an aborted transaction.
-            raise
+            # Concealing another error would let the application commit an aborted transaction.
+            if self.status() != BROKEN and getattr(error.__cause__, "sqlstate", None) != _ABORTED:
+                raise
+            self.is_aborted = True
+            return None
         if is_old:
             catalog.has_views, catalog.expires_at = bool(row[1]), monotonic() + CATALOG_AGE_MAX_S
         return bool(row[0])
 
-    def driver_info(self) -> object:
-        """Returns the attribute `info` of the driver's connection, which Psycopg has."""
+    def status(self) -> int | None:
+        """Returns `status_of` the driver's connection, or None if the caller cannot use it."""
         raise NotImplementedError
 
     def query(self, statement: str) -> list[list[str]]:
@@ -154,6 +159,11 @@ class Statements(Transaction):
             )
         if name or len(self._unchecked or ()) > _UNCHECKED_MAX:
             self.write()
+
+
+def status_of(connection: Any) -> int:
+    """Returns libpq's state of a connection. Only Psycopg reports one."""
+    return getattr(getattr(connection, "info", None), "transaction_status", IN_TRANSACTION)
 
 
 def rows_of(connection: Any, statement: str) -> list[list[str]]:

@@ -26,6 +26,7 @@ _BUILT_IN = frozenset(
     left length like lower match against max min not now nullif numeric on or over rank replace
     right round row row_number select statement_timestamp string_agg substr substring sum then trim
     union unnest upper using values varchar when where
+    clock_timestamp current_setting md5 random set_config to_char to_tsquery to_tsvector ts_rank
     found_rows last_insert_id row_count""".split()  # noqa: SIM905
 )
 # A name before a parenthesis, in reversed text. A search forwards would have to try every word.

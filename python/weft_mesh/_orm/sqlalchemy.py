@@ -24,7 +24,7 @@ from .._native import Peer
 from .._snapshots import Snapshot
 from .._transactions import Transaction, argument_hooks, current_load, nearby_hooks
 from . import wrapping
-from .routines import Statements, rows_of
+from .routines import BROKEN, Statements, rows_of, status_of
 from .wrapping import Method, around, expect
 
 if TYPE_CHECKING:
@@ -57,24 +57,22 @@ class OfConnection(Statements):
         super().__init__(snapshot)
         self.owner, dialect = weakref.ref(connection), connection.dialect
         self.is_autocommit, self.database = _is_autocommit(connection), id(dialect)
+        self.is_async = dialect.is_async
         # Redshift, for example, presents itself as PostgreSQL 8.
         if dialect.name != "postgresql" or (dialect.server_version_info or ()) >= (10,):
             self.vendor = dialect.name
 
-    def ask(self) -> bool | None:
+    def status(self) -> int | None:
         if not (connection := self.owner()) or connection.closed or connection.invalidated:
-            return None
-        return None if connection.dialect.is_async and not _is_beneath_async() else super().ask()
+            return BROKEN
+        is_usable = not self.is_async or _is_beneath_async()
+        return status_of(connection.connection.driver_connection) if is_usable else None
 
     async def settle_async(self) -> None:
-        if self.doubt and (connection := self.owner()) and connection.dialect.is_async:
+        if self.is_async:
             await concurrency.greenlet_spawn(self.settle)
         else:
             self.settle()
-
-    def driver_info(self) -> object:
-        connection: Any = self.owner()
-        return getattr(connection.connection.driver_connection, "info", None)
 
     def query(self, statement: str) -> list[list[str]]:
         connection: Any = self.owner()
@@ -188,9 +186,9 @@ def _active(owner: Connection | Session) -> list[Transaction]:
         found = [own, *(it for it in own.members if not it.is_autocommit)]
     else:
         found = [transaction_of(owner)] if has_old_rows(owner) else []
-    for transaction in found:
-        if transaction.may_have_written():
-            transaction.enter()
+    # A session that has several databases repeats the caller's invalidations after each commit.
+    for transaction in found if any(it.may_have_written() for it in found) else ():
+        transaction.enter()
     return found
 
 

@@ -24,6 +24,7 @@ from .._keys import KEY_BYTES_MAX
 from .._native import Reservation
 from .._orm.django import transaction_of
 from .._table import ANY_OWNER, Change, Table, warn_once
+from .._transactions import settle_own
 from .._values import MISSING
 from . import _config
 from ._commit import defer
@@ -340,6 +341,7 @@ class NearCache(BaseCache):
             return None, "replica"
         transaction = transaction_of(connection) if connection else None
         if transaction and transaction.snapshot:
+            settle_own()
             reserve = functools.partial(transaction.snapshot.reserve, table)
             return (
                 (None, "transaction") if transaction.may_have_written() else (reserve, "snapshot")
