@@ -25,6 +25,7 @@ from sqlalchemy.orm import (
     scoped_session,
     selectinload,
     sessionmaker,
+    with_loader_criteria,
 )
 
 import weft_mesh as weft
@@ -398,7 +399,7 @@ def test_waiters_get_objects_in_their_own_sessions(cache, engine, monkeypatch):
 
 
 def test_result_read_from_a_hit_is_not_stored_after_its_invalidation(cache, engine, get_user):
-    name = cache.cached(key="name")(lambda session: session.get(User, 1).name)
+    name = cache.cached(key="name")(lambda user: user.name)
     with Session(engine) as session:
         get_user(session)
     with Session(engine) as early:
@@ -406,9 +407,9 @@ def test_result_read_from_a_hit_is_not_stored_after_its_invalidation(cache, engi
         with Session(engine) as writer, writer.begin():
             writer.get(User, 1).name = "new"
         cache.invalidate("user", "name")
-        assert name(early) == user.name == "Ada"
+        assert name(user) == user.name == "Ada"
     with Session(engine) as session:
-        assert name(session) == "new"
+        assert name(get_user(session)) == "new"
 
 
 def test_hit_that_an_invalidation_overtakes_is_not_stored_again(cache, engine, get_user):
@@ -424,7 +425,91 @@ def test_hit_that_an_invalidation_overtakes_is_not_stored_again(cache, engine, g
 
     with Overtaken(engine) as session:
         user = get_user(session)
-        # This miss finds the old row in the session.
-        assert (get_user(session), user.name) == (user, "Ada")
+        assert cache.get_or_load("name", lambda: user.name) == "Ada"
+    assert cache.get("name") is None
+
+
+def rename_behind_the_cache(engine):
+    with Session(engine) as session, session.begin():
+        session.execute(update(User).values(name="Eve"))
+        session.add(Order(user_id=1, item="pen"))
+
+
+@pytest.mark.parametrize("how", ["get", "query", "relationship", "cached"])
+def test_hit_gives_no_old_values_to_other_code(cache, engine, how):
+    users = cache.cached(key="users")(
+        lambda db: db.scalars(select(User).options(selectinload(User.orders))).all()
+    )
     with Session(engine) as session:
-        assert get_user(session).name == "new"
+        users(session)
+    rename_behind_the_cache(engine)
+    with Session(engine) as session:
+        [hit] = users(session)
+        assert (hit.name, len(hit.orders)) == (users(session)[0].name, 1) == ("Ada", 1)
+        read = {
+            "get": lambda: session.get(User, 1).name,
+            "query": lambda: session.scalar(select(User).with_for_update()).name,
+            "relationship": lambda: session.get(Order, 2).user.name,
+            "cached": lambda: cache.get_or_load("name", lambda: session.get(User, 1).name),
+        }[how]
+        assert (read(), len(hit.orders)) == ("Eve", 2)
+
+
+def test_query_after_a_hit_keeps_the_callers_change(engine, get_user):
+    with Session(engine) as session:
+        get_user(session)
+    rename_behind_the_cache(engine)
+    with Session(engine, autoflush=False) as session:
+        (hit := get_user(session)).profile = {"theme": "dark"}
+        assert session.scalar(select(User)) is hit
+        assert (hit.name, hit.profile) == ("Eve", {"theme": "dark"})
+
+
+@pytest.mark.parametrize("how", ["get", "query"])
+def test_hit_gives_no_old_values_to_other_asynchronous_code(cache, engine, how):
+    @cache.cached(key="user")
+    async def user(session):
+        return await session.get(User, 1, options=[selectinload(User.orders)])
+
+    async def main():
+        async_engine = create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"))
+        async with AsyncSession(async_engine) as session:
+            await user(session)
+        rename_behind_the_cache(engine)
+        async with AsyncSession(async_engine) as session:
+            hit = await user(session)
+            assert (hit.name, hit.orders[0].user.name) == ("Ada", "Ada")
+            await (session.get(User, 1) if how == "get" else session.scalar(select(User)))
+            assert (hit.name, hit.orders[0].item) == ("Eve", "book")
+        await async_engine.dispose()
+
+    asyncio.run(main())
+
+
+def test_sessions_own_object_loads_its_own_relationships(cache, engine):
+    user = cache.cached(key="user")(lambda db: db.get(User, 1, options=[selectinload(User.orders)]))
+    with Session(engine) as session:
+        user(session)
+    rename_behind_the_cache(engine)
+    with Session(engine) as session:
+        own = session.get(User, 1)
+        assert (user(session), len(own.orders)) == (own, 2)
+
+
+def test_object_with_loader_criteria_joins_no_other_session(cache, engine, caplog):
+    query = select(User).options(with_loader_criteria(Order, Order.item == "nothing"))
+    user = cache.cached(key="user")(lambda db: db.scalar(query))
+    with Session(engine) as session:
+        user(session)
+    with Session(engine) as session:
+        hit = user(session)
+        assert (object_session(hit), len(session.get(User, 1).orders)) == (None, 1)
+    assert "has loader criteria" in caplog.text
+
+
+def test_object_from_the_loaders_own_session_joins_no_other(cache, engine):
+    sessions = []
+    user = cache.cached(lambda: sessions.append(Session(engine)) or sessions[0].get(User, 1))
+    user(), sessions[0].close()
+    with Session(engine):
+        assert (object_session(user()), user.stats().hits) == (None, 1)

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 
 import aiosqlite
 import pytest
+from asgiref.local import Local
 from django.utils.functional import SimpleLazyObject
 from sqlalchemy import create_engine, text
 
@@ -52,8 +53,10 @@ def local_db():
 def loaders(db):
     variable, cursor = contextvars.ContextVar("db", default=db), db.cursor()
     request = SimpleNamespace(app={"database": db})
+    (local := Local()).db = db
     by_thread = {threading.get_ident(): db}
     return {
+        "asgiref": lambda: query(local.db),
         "closure": lambda: query(db),
         "cursor": lambda: query(cursor),
         "default": lambda db=db: query(db),
@@ -67,8 +70,9 @@ def loaders(db):
     }
 
 
-@pytest.fixture
-def db(monkeypatch):
+# As a global named `db`, this would give every search a route to the connection.
+@pytest.fixture(name="db")
+def connect(monkeypatch):
     connection = sqlite3.connect(":memory:", factory=Connection, check_same_thread=False)
     monkeypatch.setattr(sys.modules[__name__], "DB", connection)
     LOCAL.db = connection

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from sqlalchemy import create_engine, text
@@ -184,3 +185,14 @@ def test_grace_covers_a_failed_query_with_a_routine(new_cache, engine):
         assert report(db) == 1
         eventually(lambda: cache.get("report"), None)
         assert (report(db), divisors) == (1, [])
+
+
+def test_doubt_of_another_thread_leaves_a_function_with_its_own_session_cached(cache, engine):
+    @cache.cached
+    def price():
+        with Session(engine) as own:
+            return own.scalar(PRICE)
+
+    with Session(engine) as db, ThreadPoolExecutor(1) as pool:
+        pool.submit(db.execute, READ).result()
+        assert [price(), price(), price.stats().hits] == [10, 10, 1]

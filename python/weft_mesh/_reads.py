@@ -101,7 +101,7 @@ class Reads:
 
     def forbids_hits(self, *, can_await: bool) -> bool:
         """Returns whether the loader would read uncommitted data, which no cache has."""
-        return any(it.forbids_hits(can_await=can_await) for it in self._transactions.copy())
+        return any(it.forbids_hits(can_await=can_await) for it in self._relevant())
 
     def finish(self, table: Table) -> None:
         """Follows the loader, and decides whether it was independent."""
@@ -109,10 +109,11 @@ class Reads:
             self._transactions, self.snapshot, self.is_independent = set(), None, True
         elif not self.used:
             # It may have reached their rows by an unknown route, or queried them in another thread.
-            for it in (*self._nearby, *nearby()):
+            for it in (presumed := (*self._nearby, *nearby())):
                 self.add(
                     [it], it.snapshot if it.snapshot and it.snapshot.is_recent(table) else None
                 )
+            self.used.update(presumed)
 
     def has_connection(self) -> bool:
         """Returns whether the caller is in a transaction that occupies a connection."""
@@ -121,8 +122,13 @@ class Reads:
     def has_written(self) -> bool:
         """Returns whether the result may contain uncommitted data."""
         return bool(self._transactions) and any(
-            it.may_have_written() for it in self._transactions - self._finished()
+            it.may_have_written() for it in self._relevant() - self._finished()
         )
+
+    def _relevant(self) -> set[Transaction]:
+        """Omits the doubts of another thread or task, whose connection this load does not use."""
+        known = self._transactions.copy()
+        return {it for it in known if it.has_written or it in self.used or it.may_ask()}
 
     def _finished(self) -> set[Transaction]:
         """Returns those that the loader has both begun and ended, as it does for any caller."""

@@ -25,6 +25,8 @@ _CLASS_ENDINGS = (
     *("Connection", "ConnectionHandler", "ConnectionProxy", "Cursor", "CursorWrapper"),
     *("DatabaseWrapper", "Manager", "ManagerDescriptor", "Model", "QuerySet"),
     *("Session", "connection", "cursor", "session"),
+    # No search can look inside asgiref's storage for a request.
+    "Local",
 )
 _CODE = (types.BuiltinFunctionType, types.ModuleType, type, _native.Function)
 # A loader in which this many searches have found nothing is searched only at the interval.
@@ -125,6 +127,6 @@ def _package_of(kind: type) -> str:
     for base in kind.__mro__:
         if base.__name__.endswith(_CLASS_ENDINGS):
             package = str(base.__module__).partition(".")[0]
-            if package in _PROBES or package in ("django", "sqlalchemy"):
+            if package in _PROBES or package in ("asgiref", "django", "sqlalchemy"):
                 return package
     return ""

@@ -32,6 +32,12 @@ if TYPE_CHECKING:
 
 # The attribute in which a connection or session has its latest transaction.
 STATE = "_weft_mesh_state"
+# The attribute of a session that has the number of the load that created it.
+CREATOR = "_weft_mesh_creator"
+# The key in the `info` of an object while it is in a session with cached values.
+IS_CACHED = "weft_mesh_is_cached"
+# The attribute of an identity map that says that its next lookup must not cause a query.
+IS_PASSIVE = "_weft_mesh_is_passive"
 # The sessions and connections that a context remembers. A request rarely has more than two.
 _RECENT_MAX = 4
 # Stands for the transactions of unknown age that have read the objects which a session adopts.
@@ -65,7 +71,7 @@ class OfConnection(Statements):
     def status(self) -> int | None:
         if not (connection := self.owner()) or connection.closed or connection.invalidated:
             return BROKEN
-        is_usable = not self.is_async or _is_beneath_async()
+        is_usable = not self.is_async or is_beneath_async()
         return status_of(connection.connection.driver_connection) if is_usable else None
 
     async def settle_async(self) -> None:
@@ -123,7 +129,7 @@ def is_in_transaction(owner: Connection | Session) -> bool:
 
 def wait(peer: Peer) -> None:
     """Waits for a delivery. Beneath an `AsyncSession`, this lets the event loop run."""
-    if _is_beneath_async():
+    if is_beneath_async():
         # Version 2.1 has renamed the function.
         (getattr(concurrency, "await_", None) or concurrency.await_only)(
             _peer.hand_over_async(peer)
@@ -203,7 +209,8 @@ def _use_argument(argument: object) -> None:
         transaction_of(connection).use()
 
 
-def _is_beneath_async() -> bool:
+def is_beneath_async() -> bool:
+    """Returns whether the caller runs inside a call of an `AsyncSession` or `AsyncConnection`."""
     greenlet = sys.modules.get("greenlet")
     return bool(greenlet and type(greenlet.getcurrent()).__module__.startswith("sqlalchemy."))
 

@@ -1,6 +1,8 @@
 """Copies SQLAlchemy's mapped objects into the caller's session, which can then commit changes.
 
 `Session.merge` would overwrite the session's own objects, and drop attributes that are not mapped.
+A query keeps the values of an object that its session already has, so a copy expires when the
+session finds its row. Code that calls no cache thus never gets cached values.
 """
 
 import contextlib
@@ -13,8 +15,20 @@ from typing import Any
 from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.orm import Mapper, Session, scoped_session
 from sqlalchemy.orm.attributes import instance_state, set_committed_value
+from sqlalchemy.orm.util import LoaderCriteriaOption
 
-from .sqlalchemy import adopting_current_rows, recent_sessions, transaction_of, unwrapped
+from .._table import warn_once
+from .._transactions import current_load
+from .sqlalchemy import (
+    CREATOR,
+    IS_CACHED,
+    IS_PASSIVE,
+    adopting_current_rows,
+    is_beneath_async,
+    recent_sessions,
+    transaction_of,
+    unwrapped,
+)
 
 # The key under which the `info` of a stored object has its `_Origin`.
 _ORIGIN = "weft_mesh"
@@ -39,9 +53,8 @@ class MappedCopier:
         if (origin := state.info.get(_ORIGIN)) and origin not in self._targets:
             self._targets[origin] = (origin.find_session(self._given), [])
         session, added = self._targets.get(origin, (None, []))
-        if session is not None and (own := session.identity_map.get(state.key)) is not None:
-            # A session must be in a transaction to hold values that are not expired.
-            if instance_state(own).expired and not session.in_transaction():
+        if session is not None and (own := _own(session.identity_map, state.key)) is not None:
+            if instance_state(own).async_session and vars(row).keys() - vars(own).keys():
                 added.append(own)
             return own
         added.append(clone := state.manager.new_instance())
@@ -55,16 +68,16 @@ class MappedCopier:
         return clone
 
     def finish(self, values: dict[str, Any], clone: Any, copy: Callable[[Any], Any]) -> bool:
-        """Completes a copy and returns True, or gives a session's object the values it lacks."""
+        """Completes a copy and returns True, or completes a session's object if it cannot load."""
         state, new = values.pop("_sa_instance_state"), instance_state(clone)
         if self._is_storing:
             # The copy builds its composites and association proxies from its own values.
             names = [it for it in values if it not in state.mapper.composites]
             values = {it: values[it] for it in names if not it.startswith("_AssociationProxy")}
         if is_own := new.persistent:
-            # The session may have changed the row, so it reloads expired values if it can.
-            kept = {*vars(clone), *(() if new.async_session else new.expired_attributes)}
-            values = {name: value for name, value in values.items() if name not in kept}
+            if not new.async_session:
+                return False
+            values = {name: value for name, value in values.items() if name not in vars(clone)}
             new.expired_attributes.difference_update(values)
             new.expired = new.expired and not values
         for name, value in values.items():
@@ -91,6 +104,10 @@ class MappedCopier:
             with contextlib.suppress(InvalidRequestError), adopting_current_rows():
                 with contextlib.nullcontext() if is_open else session.begin():
                     session.add_all(rows)
+                for row in rows:
+                    instance_state(row).info[IS_CACHED] = True
+                find = functools.partial(_find, session.identity_map)
+                vars(session.identity_map).update({"get": find, IS_PASSIVE: False})
                 # The transaction cannot know of an invalidation between the lookup and its start.
                 if not self._is_cached():
                     tables = {it.name for it in origin.mapper.tables}
@@ -103,9 +120,18 @@ class MappedCopier:
             raise TypeError(f"a commit has expired its {name}; set `expire_on_commit=False`")
         if session is not None and (state.modified or not state.persistent):
             raise TypeError(f"its {name} has changes that are not committed")
-        if (key := (session, state.mapper)) not in self._origins and session is not None:
+        if session is None:
+            return None
+        if any(isinstance(it, LoaderCriteriaOption) for it in state.load_options):
+            # In another session, its relationships would load with the loader's filter.
+            warn_once(
+                f"a cached {name} has loader criteria, so its copies are in no session; query it "
+                "again to change it"
+            )
+            return None
+        if (key := (session, state.mapper)) not in self._origins:
             self._origins[key] = _Origin(*key, self._given)
-        return self._origins.get(key)
+        return self._origins[key]
 
 
 class _Origin:
@@ -116,14 +142,36 @@ class _Origin:
         self._url, self._was_given = _url(session, mapper), session in _sessions_among(arguments)
         scopes = () if self._was_given else _scoped_sessions(mapper.registry)
         self._scoped = [it for it in scopes if _is_current(it, session)]
+        load = current_load.get()
+        self._was_private = bool(load and vars(session).get(CREATOR, 0) >= load.number)
 
     def find_session(self, arguments: list[Any]) -> Session | None:
         """Returns the session that the loader would have used for a call."""
         given = list(_sessions_among(self._scoped or arguments))
         if self._scoped or (self._was_given and len(set(given)) == 1):
             return next(iter(given), None)
-        sessions = (*given, *reversed(recent_sessions()))
+        sessions = () if self._was_private else (*given, *reversed(recent_sessions()))
         return next((it for it in sessions if _url(it, self.mapper) == self._url), None)
+
+
+def _own(rows: Any, key: object, default: object = None) -> Any:
+    return type(rows).get(rows, key, default)
+
+
+def _find(rows: Any, key: object, default: object = None) -> Any:
+    """Replaces `get` of an identity map. Its caller reloads an expired object, unless passive."""
+    found, is_passive = _own(rows, key, default), vars(rows).pop(IS_PASSIVE, False)
+    if found is default or is_passive or IS_CACHED not in (state := instance_state(found)).info:
+        return found
+    if not state.session or (state.async_session and not is_beneath_async()):
+        return found
+    del state.info[IS_CACHED]
+    # An asynchronous session could not load a relationship again.
+    properties = state.mapper.column_attrs if state.async_session else state.mapper.attrs
+    if names := state.unmodified.intersection(vars(found), properties.keys()):
+        state.session.expire(found, names)
+        state.expired = True
+    return found
 
 
 def _url(session: Session, mapper: Mapper[Any]) -> object:

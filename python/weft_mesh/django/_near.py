@@ -24,7 +24,7 @@ from .._keys import KEY_BYTES_MAX
 from .._native import Reservation
 from .._orm.django import transaction_of
 from .._table import ANY_OWNER, Change, Table, warn_once
-from .._transactions import settle_own
+from .._transactions import has_written, settle_own
 from .._values import MISSING
 from . import _config
 from ._commit import defer
@@ -87,8 +87,8 @@ class NearCache(BaseCache):
             _forward_attributes(cast(type, type(store)))
         self._has_replicas = _config.has_replicas(location, store, self._table)
         # Only a table takes part in the caller's transaction.
-        copies = self._table.store
-        self._lookup = copies.get if isinstance(store, BaseDatabaseCache) else copies.get_committed
+        copies, self._is_table = self._table.store, isinstance(store, BaseDatabaseCache)
+        self._lookup = copies.get if self._is_table else copies.get_committed
         self._renames = bool(
             self.key_prefix
             or params.get("KEY_FUNCTION")
@@ -296,7 +296,9 @@ class NearCache(BaseCache):
 
     def _copy(self, key: Any, version: int | None) -> Any:
         """Returns the value of the local copy, or MISSING."""
-        stored = self._lookup(self._locate(key, version)[2], ANY_OWNER, MISSING)
+        stored = self._lookup(slot := self._locate(key, version)[2], ANY_OWNER, MISSING)
+        if stored is MISSING and self._is_table and has_written() and settle_own():
+            stored = self._lookup(slot, ANY_OWNER, MISSING)
         return pickle.loads(stored) if type(stored) is bytes else stored
 
     def _read_existing(self, key: Any, version: int) -> Any:
@@ -341,7 +343,6 @@ class NearCache(BaseCache):
             return None, "replica"
         transaction = transaction_of(connection) if connection else None
         if transaction and transaction.snapshot:
-            settle_own()
             reserve = functools.partial(transaction.snapshot.reserve, table)
             return (
                 (None, "transaction") if transaction.may_have_written() else (reserve, "snapshot")
