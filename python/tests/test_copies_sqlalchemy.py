@@ -19,6 +19,7 @@ from sqlalchemy.orm import (
     attribute_keyed_dict,
     composite,
     defer,
+    load_only,
     mapped_column,
     object_session,
     relationship,
@@ -65,6 +66,14 @@ class Plan(MappedAsDataclass, Base):
     __tablename__ = "plans"
     id: Mapped[int] = mapped_column(primary_key=True)
     name: Mapped[str]
+
+
+class Counter(Base):
+    __tablename__ = "counters"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    value: Mapped[int]
+    version: Mapped[int] = mapped_column()
+    __mapper_args__ = {"version_id_col": version}  # noqa: RUF012
 
 
 # Applications create this at import, like Flask-SQLAlchemy's `db.session`.
@@ -452,7 +461,7 @@ def test_hit_gives_no_old_values_to_other_code(cache, engine, how):
             "relationship": lambda: session.get(Order, 2).user.name,
             "cached": lambda: cache.get_or_load("name", lambda: session.get(User, 1).name),
         }[how]
-        assert (read(), len(hit.orders)) == ("Eve", 2)
+        assert (read(), len(hit.orders)) == ("Eve", 1)
 
 
 def test_query_after_a_hit_keeps_the_callers_change(engine, get_user):
@@ -486,14 +495,47 @@ def test_hit_gives_no_old_values_to_other_asynchronous_code(cache, engine, how):
     asyncio.run(main())
 
 
-def test_sessions_own_object_loads_its_own_relationships(cache, engine):
-    user = cache.cached(key="user")(lambda db: db.get(User, 1, options=[selectinload(User.orders)]))
+@pytest.mark.parametrize("how", ["get", "query", "some columns", "merge"])
+def test_read_of_an_unchanged_row_leaves_a_hit_as_it_is(cache, engine, how):
+    query = select(User).options(selectinload(User.orders))
+    user = cache.cached(key="user")(lambda db: db.scalar(query))
     with Session(engine) as session:
         user(session)
-    rename_behind_the_cache(engine)
     with Session(engine) as session:
-        own = session.get(User, 1)
-        assert (user(session), len(own.orders)) == (own, 2)
+        before = vars(hit := user(session)).copy()
+        {
+            "get": lambda: session.get(User, 1),
+            "query": lambda: session.scalar(select(User)),
+            "some columns": lambda: session.scalar(select(User).options(load_only(User.name))),
+            "merge": lambda: session.merge(hit),
+        }[how]()
+        assert all(vars(hit)[name] is before[name] for name in ("name", "profile", "orders"))
+        before["profile"]["theme"] = "dark"
+        session.commit()
+    assert stored(engine).profile == {"tags": [], "theme": "dark"}
+
+
+def test_lookup_of_a_hit_does_not_flush(engine, get_user):
+    with Session(engine) as session:
+        get_user(session)
+    with Session(engine) as session:
+        hit = get_user(session)
+        session.add(order := Order())
+        assert (session.get(User, 1), order.id) == (hit, None)
+
+
+def test_versioned_hit_is_not_renewed_by_a_read(cache, engine):
+    counter = cache.cached(key="counter")(lambda db: db.get(Counter, 1))
+    with Session(engine) as session, session.begin():
+        session.add(Counter(id=1, value=0))
+    with Session(engine) as session:
+        counter(session)
+    with Session(engine) as session:
+        hit = counter(session)
+        with engine.begin() as writer:
+            writer.execute(update(Counter).values(value=100, version=2))
+        # SQLAlchemy then rejects an update that is based on the old value.
+        assert (session.get(Counter, 1), hit.value, hit.version) == (hit, 0, 1)
 
 
 def test_object_with_loader_criteria_joins_no_other_session(cache, engine, caplog):

@@ -34,10 +34,6 @@ if TYPE_CHECKING:
 STATE = "_weft_mesh_state"
 # The attribute of a session that has the number of the load that created it.
 CREATOR = "_weft_mesh_creator"
-# The key in the `info` of an object while it is in a session with cached values.
-IS_CACHED = "weft_mesh_is_cached"
-# The attribute of an identity map that says that its next lookup must not cause a query.
-IS_PASSIVE = "_weft_mesh_is_passive"
 # The sessions and connections that a context remembers. A request rarely has more than two.
 _RECENT_MAX = 4
 # Stands for the transactions of unknown age that have read the objects which a session adopts.

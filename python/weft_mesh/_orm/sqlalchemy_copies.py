@@ -1,8 +1,6 @@
 """Copies SQLAlchemy's mapped objects into the caller's session, which can then commit changes.
 
 `Session.merge` would overwrite the session's own objects, and drop attributes that are not mapped.
-A query keeps the values of an object that its session already has, so a copy expires when the
-session finds its row. Code that calls no cache thus never gets cached values.
 """
 
 import contextlib
@@ -19,16 +17,9 @@ from sqlalchemy.orm.util import LoaderCriteriaOption
 
 from .._table import warn_once
 from .._transactions import current_load
-from .sqlalchemy import (
-    CREATOR,
-    IS_CACHED,
-    IS_PASSIVE,
-    adopting_current_rows,
-    is_beneath_async,
-    recent_sessions,
-    transaction_of,
-    unwrapped,
-)
+from . import sqlalchemy_refresh, wrapping
+from .sqlalchemy import CREATOR, adopting_current_rows, recent_sessions, transaction_of, unwrapped
+from .sqlalchemy_refresh import peek
 
 # The key under which the `info` of a stored object has its `_Origin`.
 _ORIGIN = "weft_mesh"
@@ -53,8 +44,8 @@ class MappedCopier:
         if (origin := state.info.get(_ORIGIN)) and origin not in self._targets:
             self._targets[origin] = (origin.find_session(self._given), [])
         session, added = self._targets.get(origin, (None, []))
-        if session is not None and (own := _own(session.identity_map, state.key)) is not None:
-            if instance_state(own).async_session and vars(row).keys() - vars(own).keys():
+        if session is not None and (own := peek(session.identity_map, state.key)) is not None:
+            if vars(row).keys() - vars(own).keys():
                 added.append(own)
             return own
         added.append(clone := state.manager.new_instance())
@@ -68,18 +59,20 @@ class MappedCopier:
         return clone
 
     def finish(self, values: dict[str, Any], clone: Any, copy: Callable[[Any], Any]) -> bool:
-        """Completes a copy and returns True, or completes a session's object if it cannot load."""
+        """Completes a copy and returns True, or gives a session's object the values it lacks."""
         state, new = values.pop("_sa_instance_state"), instance_state(clone)
         if self._is_storing:
             # The copy builds its composites and association proxies from its own values.
             names = [it for it in values if it not in state.mapper.composites]
             values = {it: values[it] for it in names if not it.startswith("_AssociationProxy")}
         if is_own := new.persistent:
-            if not new.async_session:
-                return False
-            values = {name: value for name, value in values.items() if name not in vars(clone)}
+            # The session may have changed the row, so it reloads expired values if it can.
+            kept = {*vars(clone), *(() if new.async_session else new.expired_attributes)}
+            values = {name: value for name, value in values.items() if name not in kept}
             new.expired_attributes.difference_update(values)
             new.expired = new.expired and not values
+        if values and not self._is_storing:
+            sqlalchemy_refresh.mark(new, values)
         for name, value in values.items():
             if hasattr(type(value), "_sa_adapter") and name in state.mapper.relationships:
                 set_committed_value(clone, name, [copy(it) for it in value._sa_adapter])
@@ -104,10 +97,7 @@ class MappedCopier:
             with contextlib.suppress(InvalidRequestError), adopting_current_rows():
                 with contextlib.nullcontext() if is_open else session.begin():
                     session.add_all(rows)
-                for row in rows:
-                    instance_state(row).info[IS_CACHED] = True
-                find = functools.partial(_find, session.identity_map)
-                vars(session.identity_map).update({"get": find, IS_PASSIVE: False})
+                sqlalchemy_refresh.watch(session)
                 # The transaction cannot know of an invalidation between the lookup and its start.
                 if not self._is_cached():
                     tables = {it.name for it in origin.mapper.tables}
@@ -120,7 +110,7 @@ class MappedCopier:
             raise TypeError(f"a commit has expired its {name}; set `expire_on_commit=False`")
         if session is not None and (state.modified or not state.persistent):
             raise TypeError(f"its {name} has changes that are not committed")
-        if session is None:
+        if session is None or not wrapping.is_enabled:
             return None
         if any(isinstance(it, LoaderCriteriaOption) for it in state.load_options):
             # In another session, its relationships would load with the loader's filter.
@@ -152,26 +142,6 @@ class _Origin:
             return next(iter(given), None)
         sessions = () if self._was_private else (*given, *reversed(recent_sessions()))
         return next((it for it in sessions if _url(it, self.mapper) == self._url), None)
-
-
-def _own(rows: Any, key: object, default: object = None) -> Any:
-    return type(rows).get(rows, key, default)
-
-
-def _find(rows: Any, key: object, default: object = None) -> Any:
-    """Replaces `get` of an identity map. Its caller reloads an expired object, unless passive."""
-    found, is_passive = _own(rows, key, default), vars(rows).pop(IS_PASSIVE, False)
-    if found is default or is_passive or IS_CACHED not in (state := instance_state(found)).info:
-        return found
-    if not state.session or (state.async_session and not is_beneath_async()):
-        return found
-    del state.info[IS_CACHED]
-    # An asynchronous session could not load a relationship again.
-    properties = state.mapper.column_attrs if state.async_session else state.mapper.attrs
-    if names := state.unmodified.intersection(vars(found), properties.keys()):
-        state.session.expire(found, names)
-        state.expired = True
-    return found
 
 
 def _url(session: Session, mapper: Mapper[Any]) -> object:

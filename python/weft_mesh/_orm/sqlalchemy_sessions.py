@@ -6,7 +6,6 @@ from typing import Any
 from sqlalchemy import Connection, event
 from sqlalchemy.orm import (
     InstrumentedAttribute,
-    PassiveFlag,
     Session,
     SessionTransaction,
     attributes,
@@ -20,8 +19,6 @@ from .._transactions import argument_hooks, current_load
 from . import wrapping
 from .sqlalchemy import (
     CREATOR,
-    IS_CACHED,
-    IS_PASSIVE,
     STATE,
     OfSession,
     has_changed_rows,
@@ -37,7 +34,6 @@ from .wrapping import Method, around, expect
 
 # The combinations of session and class that a load remembers having checked.
 _KINDS_MAX = 8
-_RELOADS = PassiveFlag.SQL_OK | PassiveFlag.RELATED_OBJECT_OK
 # Applications sometimes delete this attribute to serialise an object.
 _ROW_STATE = "_sa_instance_state"
 
@@ -106,10 +102,6 @@ def _create(session: Session, /, *args: Any, original: Method, **kwargs: Any) ->
 # `Session.get` and many-to-one relationships can return an object without any event.
 @around(Session, "_identity_lookup")
 def _look_up(session: Session, /, *args: Any, original: Method, **kwargs: Any) -> Any:
-    if "get" in (rows := session.identity_map.__dict__):
-        # A relationship from one cached object to another belongs to the cached result.
-        is_internal = IS_CACHED in getattr(kwargs.get("lazy_loaded_from"), "info", ())
-        rows[IS_PASSIVE] = is_internal or kwargs.get("passive", _RELOADS) & _RELOADS != _RELOADS
     if (found := original(session, *args, **kwargs)) is not None:
         if current_load.get():
             use_session(session, " ".join(_tables_of(found)))
