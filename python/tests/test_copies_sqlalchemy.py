@@ -555,3 +555,21 @@ def test_object_from_the_loaders_own_session_joins_no_other(cache, engine):
     user(), sessions[0].close()
     with Session(engine):
         assert (object_session(user()), user.stats().hits) == (None, 1)
+
+
+@pytest.mark.parametrize("is_found_before", [False, True])
+def test_cached_relationship_is_not_stored_by_another_function(cache, engine, is_found_before):
+    query = select(User).options(selectinload(User.orders))
+    user = cache.cached(key="user")(lambda db: db.scalar(query))
+    count = cache.cached(key="count")(lambda db: len(db.scalar(query).orders))
+    plan = cache.cached(key="plan")(lambda db: db.get(Plan, 1).name)
+    with Session(engine) as session:
+        user(session)
+    rename_behind_the_cache(engine)
+    with Session(engine) as session:
+        hit = user(session)
+        assert not is_found_before or session.get(User, 1) is hit
+        count(session), plan(session)
+    with Session(engine) as session:
+        assert (count(session), cache.get("plan")) == (2, "Ada")
+    assert count.stats().not_stored == {"snapshot": 1}

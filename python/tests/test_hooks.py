@@ -82,3 +82,20 @@ def test_connection_of_another_thread_from_before_the_hooks_is_tracked(tmp_path)
     with worker(tmp_path, source) as script:
         stats = script("thread.submit(write).result() or cache.stats().not_stored")
         assert stats == {"transaction": 1}
+
+
+def test_earlier_listener_that_runs_statements_hides_no_write(tmp_path):
+    source = f"""{SOURCE}
+    from sqlalchemy import Engine, event, insert
+    @event.listens_for(Engine, "do_executemany")
+    def run(cursor, statement, parameters, _context):
+        cursor.executemany(statement, parameters)
+        return True
+    cache = weft.Cache("listeners")
+    def write():
+        with engine.connect() as db:
+            db.execute(insert(User), [dict(visits=1), dict(visits=2)])
+            return cache.get_or_load(1, lambda: db.scalar(text("SELECT count(*) FROM users")))
+    """
+    with worker(tmp_path, source) as script:
+        assert script("weft.ready(), write(), cache.get(1)") == [True, 3, None]

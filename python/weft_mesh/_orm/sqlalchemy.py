@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import Connection, Engine, RootTransaction, event
+from sqlalchemy import Connection, Dialect, Engine, RootTransaction, event
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.util import concurrency
 
@@ -37,8 +37,8 @@ CREATOR = "_weft_mesh_creator"
 # The sessions and connections that a context remembers. A request rarely has more than two.
 _RECENT_MAX = 4
 # Stands for the transactions of unknown age that have read the objects which a session adopts.
-_FOREIGN = Transaction(Snapshot(is_late=True))
-_FOREIGN.has_connection = False
+FOREIGN = Transaction(Snapshot(is_late=True))
+FOREIGN.has_connection = False
 
 _recent: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("weft_mesh_sessions", default=())
 is_adopting_current_rows = ContextVar("weft_mesh_adoption", default=False)
@@ -173,7 +173,7 @@ def use_session(session: Session, tables: str = "") -> None:
         transaction.use()
     for name in transaction_of(session).foreign_tables if transactions else ():
         if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", tables, re.IGNORECASE):
-            _FOREIGN.use()
+            FOREIGN.use()
 
 
 def _active(owner: Connection | Session) -> list[Transaction]:
@@ -239,6 +239,9 @@ if wrapping.is_enabled:
     # These are events of the dialect. One of a connection would make it dispatch all the others.
     for _name in ("do_execute", "do_executemany", "do_execute_no_params"):
         event.listen(Engine, _name, _execute)
+        # An earlier listener can run the statement itself, and these events ignore `insert=True`.
+        for _listeners in getattr(getattr(Dialect.dispatch, _name), "_clslevel", {}).values():
+            _listeners.rotate()
 
 
 @around(RootTransaction, "__init__")

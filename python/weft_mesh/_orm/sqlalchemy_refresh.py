@@ -3,7 +3,8 @@
 A query keeps the values of an object that its session already has. Code that calls no cache would
 thus get cached ones, and could write them back. The columns of such an object therefore expire when
 a query finds it. Those that the query omits or finds unchanged get their objects back, so nothing
-happens unless the row has changed.
+happens unless the row has changed. Its relationships stay cached, so a load that finds an object
+with any does not store its result.
 """
 
 import contextlib
@@ -15,11 +16,13 @@ from sqlalchemy.orm import Mapper, PassiveFlag, Session
 from sqlalchemy.orm.attributes import instance_state
 
 from . import wrapping
-from .sqlalchemy import is_beneath_async
+from .sqlalchemy import FOREIGN, is_beneath_async
 from .wrapping import Method, around
 
 # The keys in an object's `info` of its cached values, and of its expired ones with their originals.
 _CACHED, _EXPIRED = "weft_mesh_cached", "weft_mesh_expired"
+# The key of the names of its cached attributes that no query reloads.
+_KEPT = "weft_mesh_kept"
 # The attribute of an identity map that says that nothing reloads the result of its next lookup.
 _IS_PASSIVE = "_weft_mesh_is_passive"
 _RELOADS = PassiveFlag.SQL_OK | PassiveFlag.RELATED_OBJECT_OK
@@ -28,7 +31,12 @@ _EXPRESSION = ("query_expression", True)
 
 def mark(state: Any, values: dict[str, Any]) -> None:
     """Records the cache's own, unchanged values from which an object has been filled."""
-    state.info[_CACHED] = state.info.get(_CACHED, {}) | values
+    state.info[_CACHED] = cached = state.info.get(_CACHED, {}) | values
+    is_versioned, kept = (
+        state.mapper.version_id_col is not None,
+        state.info.setdefault(_KEPT, set()),
+    )
+    kept.update(it for it in cached if is_versioned or it in state.mapper.relationships)
 
 
 def watch(session: Session) -> None:
@@ -48,9 +56,14 @@ def _is_cached(row: object) -> bool:
 
 def _find(rows: Any, key: object, default: object = None) -> Any:
     found, is_passive = peek(rows, key), vars(rows).pop(_IS_PASSIVE, False)
-    if is_passive or not _is_cached(found):
+    if is_passive or found is None:
         return default if found is None else found
     state: Any = instance_state(found)
+    info = vars(state).get("info", {})
+    if not vars(found).keys().isdisjoint(info.get(_KEPT, ())):
+        FOREIGN.use()
+    if _CACHED not in info:
+        return found
     # A version column rejects an update from old values, unless it is renewed.
     if state.mapper.version_id_col is None and (not state.async_session or is_beneath_async()):
         cached, values = state.info.pop(_CACHED), vars(found)
