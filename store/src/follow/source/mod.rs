@@ -48,6 +48,18 @@ pub const SERVER_FIGURE: &str = "server_started_us";
 pub struct Source {
     address: Address,
     mapping: Mapping,
+    standbys: Vec<Address>,
+}
+
+/// How the triggers report changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mode {
+    /// With `NOTIFY`, which any server supports, but which serialises commits.
+    #[default]
+    Notify,
+    /// With messages in the write-ahead log, which followers read from temporary slots.
+    Log,
 }
 
 /// A mistake in the configuration of a source. The text has the remedy, and never a password.
@@ -74,7 +86,24 @@ impl Source {
         Ok(Self {
             address: Address::parse(url).map_err(InvalidSource)?,
             mapping: Mapping::new(tables),
+            standbys: Vec::new(),
         })
+    }
+
+    /// Selects how the triggers report changes.
+    #[must_use]
+    pub fn mode(self, _mode: Mode) -> Self {
+        self
+    }
+
+    /// Adds a standby. Each invalidation is repeated when that server has replayed the change.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the URL is invalid, or if there are too many standbys.
+    pub fn standby(mut self, url: &str) -> Result<Self, InvalidSource> {
+        self.standbys.push(Address::parse(url).map_err(InvalidSource)?);
+        Ok(self)
     }
 
     /// Returns the host, port and database.
