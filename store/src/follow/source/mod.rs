@@ -12,6 +12,7 @@
 
 mod address;
 mod catalog;
+mod client;
 mod feed;
 mod mapping;
 mod name;
@@ -193,6 +194,7 @@ pub fn fuzz(bytes: &[u8]) {
     let mut lines = text.split('\n').cycle();
     let [url, table, template, payload] = [(); 4].map(|()| lines.next().unwrap_or_default());
     let _ = Address::parse(url);
+    client::fuzz(bytes);
     if let Ok(table) = Table::new(table, "fuzz", &[template], &[]) {
         let mapping = Mapping::new(vec![table]);
         assert!(!script::install(&mapping.triggers).contains('\0'));
