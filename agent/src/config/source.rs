@@ -233,8 +233,36 @@ pub(crate) fn warnings(Sourced { value, origin }: &Sourced<SourceConfig>) -> Vec
                 excerpt(text)
             )
         }));
+        warnings.extend(keys.iter().chain(tags).filter_map(|template| {
+            Some(format!("{origin}: {} {}", excerpt(template), template_mistake(template)?))
+        }));
+    }
+    let mut urls = value.servers.standbys.iter().chain([&value.servers.url]);
+    if urls.any(|it| matches!(it, Location::Url(url) if url.expose().contains("${"))) {
+        warnings.push(format!(
+            "{origin}: a variable within a URL is not replaced; put the whole URL in one, or use \
+             PGPASSWORD or `password_file`"
+        ));
     }
     warnings
+}
+
+/// Recognises the placeholders of other languages, and text that is hard to see.
+fn template_mistake(template: &str) -> Option<&'static str> {
+    let has = |parts: &[&str]| parts.iter().any(|part| template.contains(part));
+    // Literal braces around a field, as in a Redis hash tag, are deliberate.
+    let has_field = template.replace("{{", "").contains('{');
+    let is_hidden = |it: char| it.is_control() || matches!(it, '\u{a0}' | '\u{200b}' | '\u{feff}');
+    if template.trim() != template || template.contains(is_hidden) {
+        Some("has a space at one end or an invisible character, which is kept; remove it")
+    } else if has(&["${", "%{"]) || template.starts_with("#{") || has(&[":#{"]) {
+        Some("keeps the sign before the brace; write a column as {id}")
+    } else if !has_field && (has(&["{{", "$", "%s", "%d", "%(", "<"]) || template.starts_with(':'))
+    {
+        Some("has no column, so it is the same for every row; write a column as {id}")
+    } else {
+        None
+    }
 }
 
 /// Checks that each source has its variables and its password file.

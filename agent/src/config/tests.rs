@@ -494,6 +494,10 @@ mod sources {
             ("['{id}']", "'{id}'", ":6: keys: expected an array of strings"),
             ("['{id}']", "[]", ":3: the table has no keys or tags"),
             ("{id}", "{id", ":3: invalid key \"{id\": end the column's name with }"),
+            ("shop'", "shop'\nmode = 'wal'", ":3: mode: expected \"notify\" or \"log\""),
+            ("shop'", "shop'\nstandbys = 'postgres://b'", ":3: standbys: expected an array"),
+            ("shop'", "shop'\nstandbys = ['postgres://b:x']", ":3: standbys: URL number 1: inv"),
+            ("postgres://db/shop", "$DATABASE_URL", "or a variable as in ${DATABASE_URL}"),
             ("postgres:", "mysql:", ":2: url: not a PostgreSQL URL"),
             (FILE, &FILE.repeat(2), ":7: the source at weft.toml:1 has the same database"),
         ] {
@@ -510,5 +514,34 @@ mod sources {
         let changed = loaded(&FILE.replace("{id}", "user:*"));
         assert_eq!(reload::restart_changes(&config, &changed), ["source"]);
         assert!(changed.warnings.concat().contains("is not read as a list or pattern"));
+    }
+
+    #[test]
+    fn source_mode_and_standbys_are_printed_without_secrets_and_compared() {
+        let with = |line: &str| loaded(&FILE.replace("shop'", &format!("shop'\n{line}")));
+        for line in ["mode = 'log'", "standbys = ['postgres://b/shop', '${STANDBY_URL}']"] {
+            let config = with(line);
+            let printed = loaded(&source::print(&config.sources, false));
+            assert_eq!(reload::restart_changes(&config, &printed), [""; 0]);
+            assert_eq!(reload::restart_changes(&config, &loaded(FILE)), ["source"]);
+        }
+        let config = with("standbys = ['postgres://u:hunter2@b/shop']");
+        let shown = format!("{}{config:?}", source::print(&config.sources, false));
+        assert!(shown.contains("# standbys: postgres://b,") && !shown.contains("hunter2"));
+    }
+
+    #[test]
+    fn source_warns_about_placeholders_of_other_languages() {
+        let warns =
+            |old, new| loaded(&FILE.replace(old, new)).warnings.concat().contains(".toml:1");
+        for key in
+            ["${id}", "u:#{id}", "{{id}}", "{{ id }}", "{id} ", " {id}", "u:$id", "%s", "<id>"]
+        {
+            assert!(warns("{id}", key), "{key}");
+        }
+        for key in ["all", "{{{id}}}", "{{users}}:{id}", "USER#{id}", "user {id}", "{id}$"] {
+            assert!(!warns("{id}", key), "{key}");
+        }
+        assert!(warns("//db", "//u:${PASSWORD}@db"));
     }
 }

@@ -26,3 +26,4 @@ mod released;
 mod rows;
 mod script;
 mod tls;
+mod urls;

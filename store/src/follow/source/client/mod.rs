@@ -18,6 +18,8 @@ mod connection;
 mod error;
 mod login;
 mod password;
+#[cfg(test)]
+mod tests;
 mod tls;
 
 pub(super) use self::address::Address;
