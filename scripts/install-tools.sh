@@ -18,9 +18,9 @@ has() { command -v "$1" > /dev/null; }
 known=(
   actionlint cargo-deny cargo-nextest chromium coredns curl debian-postgres debian-python3 docker
   faketime firefox-esr groupadd ip iptables jq kcat kubernetes mariadbd mdbook memcached nats-server
-  nginx node openssl pgbouncer postgres prometheus prometheus-redis-exporter python3 python3-dev
-  python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo systemd-analyze
-  umoci vagrant valgrind valkey-9.1 varnishd weed
+  nginx node openssl pgbouncer postgres postgres-18 prometheus prometheus-redis-exporter python3
+  python3-dev python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo
+  systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd weed
 )
 (($# > 0)) || set -- "${known[@]}"
 
@@ -146,6 +146,16 @@ for tool in "$@"; do
       from_conda mdbook-mermaid mdbook-mermaid=0.17.0
       ;;
     memcached | nats-server | prometheus-redis-exporter) extract "$tool" "$tool" ;;
+    postgres-18)
+      [ ! -x "$tools/$tool/bin/initdb" ] || continue
+      # Root runs the server as `nobody`, which cannot enter a checkout in root's home, for example.
+      if [ "$(id -u)" = 0 ] && ! setpriv --reuid=65534 --regid=65534 --clear-groups test -x "$tools"; then
+        (umask 022 && tools=/opt/weft-tools && conda "$tool" postgresql=18)
+        ln -sfn "/opt/weft-tools/$tool" "$tools/$tool"
+      else
+        conda "$tool" postgresql=18
+      fi
+      ;;
     prometheus) extract prometheus prometheus promtool ;;
     # The PATH is ignored, because pyenv puts commands there for versions that it will not run.
     python3.*) [ -x "$tools/$tool/bin/python3" ] || conda "$tool" "python=${tool#python}" ;;

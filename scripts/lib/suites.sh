@@ -58,7 +58,7 @@ build_agents() {
 test_agents() { step "agents" nextest_run agents 'not test(::released::)' --run-ignored only; }
 
 tools[servers]="cargo-nextest curl kcat mariadbd memcached nats-server nginx openssl pgbouncer
-  postgres redis-8.8 redis-server valkey-9.1 varnishd weed"
+  postgres postgres-18 redis-8.8 redis-server valkey-9.1 varnishd weed"
 build_servers() {
   step "servers: build" nextest_build servers --package=weft-{agent,bench-staleness,broker,resp,store} \
     --test={brokers,differential,sinks,source,staleness,stores}
@@ -67,6 +67,9 @@ build_servers() {
 test_servers() {
   step "servers: unit tests" nextest_run units 'all()'
   step "servers" nextest_run servers 'all()'
+  # These five mostly wait for timers, so they all run at once.
+  POSTGRES_BIN=$(realpath target/tools/postgres-18/bin) step "servers: convergence on PostgreSQL 18" \
+    nextest_run servers 'binary(source) and test(/^convergence::/)' --test-threads 5
 }
 
 tools[compat]="cargo-nextest postgres redis-server"

@@ -2,8 +2,12 @@
 
 use weft_test_support::wait_until;
 
-use crate::harness::{Deployment, Entries, USERS, table, users, wait_for_failure};
+use crate::harness::{
+    Deployment, Entries, Mode, USERS, in_both_modes, table, users, wait_for_failure,
+};
 use crate::support::{TIMEOUT, weft_at};
+
+in_both_modes!(writer_that_may_not_report_changes_succeeds_and_causes_a_flush);
 
 #[test]
 fn dropped_trigger_is_reported_and_flushes_until_it_is_restored() {
@@ -68,11 +72,18 @@ fn follower_can_start_before_the_server() {
     app.assert_follows_users(&cache);
 }
 
-#[test]
-fn writer_that_may_not_notify_succeeds_and_causes_a_flush() {
-    let (app, follower, cache) = Deployment::followed(USERS, &[users()]);
-    for function in ["pg_notify", "pg_notification_queue_usage", "set_config"] {
-        let privilege = format!("EXECUTE ON FUNCTION {function}");
+fn writer_that_may_not_report_changes_succeeds_and_causes_a_flush(mode: Mode) {
+    let (app, follower, cache) = Deployment::followed_in(mode, USERS, &[users()]);
+    let functions: &[_] = match mode {
+        Mode::Notify => &["pg_notify", "pg_notification_queue_usage", "set_config"],
+        Mode::Log => &["pg_logical_emit_message", "set_config"],
+    };
+    for function in functions {
+        let overloads = app.database.admin(&format!(
+            "SELECT string_agg(oid::regprocedure::text, ', ') FROM pg_proc
+             WHERE proname = '{function}'"
+        ));
+        let privilege = format!("EXECUTE ON FUNCTION {overloads}");
         app.database
             .admin(&format!("GRANT {privilege} TO follower; REVOKE {privilege} FROM PUBLIC"));
         cache.loses(&["1"], || app.database.write("UPDATE users SET name = 'a'"));

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use sqlx::postgres::PgListener;
 use tempfile::tempdir;
-use tokio::time::timeout;
 use weft::{Finding, Mesh};
 use weft_test_support::proxy::Proxy;
 use weft_test_support::{ports, wait_until};
 
 use crate::agents::Agent;
 use crate::harness::{
-    Config, Database, Deployment, Entries, USERS, block_on, finding, is_publisher, join, table,
-    users,
+    Config, Deployment, Entries, Mode, USERS, block_on, finding, in_both_modes, is_publisher, join,
+    table, users,
 };
 use crate::support::{TIMEOUT, loopback_agent, weft_at};
+
+in_both_modes!(standby_takes_over_without_a_flush);
 
 const UNFOLLOWED: &str = "source_unfollowed";
 const MAPPINGS_DIFFER: &str = "source_mappings_differ";
@@ -22,21 +22,17 @@ const MAPPINGS_DIFFER: &str = "source_mappings_differ";
 /// Allows for failure detection, the grace period and the gossip of member metadata.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Two suffice. The others allow for probes, and for the standby's first check of the catalog.
-const HEARTBEATS_UNTIL_CHECKPOINT: usize = 6;
-
-#[test]
-fn standby_takes_over_without_a_flush() {
-    let (app, first, cache) = Deployment::followed(USERS, &[users()]);
+fn standby_takes_over_without_a_flush(mode: Mode) {
+    let (app, first, cache) = Deployment::followed_in(mode, USERS, &[users()]);
     cache.fill(&["2"]);
     let second = app.follower("second");
     wait_until("the standby joins", TIMEOUT, || second.alive() == 3);
-    wait_for_standby(&app.database);
+    app.wait_for_checkpoint();
     assert!(!is_publisher(&second));
     first.kill();
     app.assert_follows_users(&cache);
     assert!(is_publisher(&second));
-    assert_eq!(second.metric("weft_source_flushes_total").unwrap(), 0.0);
+    assert_eq!(second.metric("weft_source_flushes_total").expect("a metric"), 0.0);
     assert!(cache.has("2"));
 }
 
@@ -168,23 +164,6 @@ fn start_reconfigured(app: &mut Deployment, names: &Entries) -> Agent {
     // The first follower also serves the barriers, but only this one publishes names.
     names.loses(&["Ada"], || app.database.write("DELETE FROM users WHERE id = 1"));
     follower
-}
-
-/// Waits until a second follower has received a checkpoint, after which its buffer has no gap.
-fn wait_for_standby(database: &Database) {
-    let listeners = "FROM pg_stat_activity WHERE state = 'idle' AND query LIKE 'LISTEN%'";
-    wait_until("both listen", TIMEOUT, || {
-        database.admin(&format!("SELECT count(*) {listeners}")) == "2"
-    });
-    let channel =
-        database.admin(&format!("SELECT substring(query FROM 'weft:[0-9a-f]+') {listeners}"));
-    block_on(async {
-        let mut listener = PgListener::connect(&database.url("writer")).await.expect("connect");
-        listener.listen(&channel).await.expect("listen");
-        for _ in 0..HEARTBEATS_UNTIL_CHECKPOINT {
-            timeout(TIMEOUT, listener.recv()).await.expect("a heartbeat").expect("a connection");
-        }
-    });
 }
 
 /// Runs the command in the remedy of a finding.

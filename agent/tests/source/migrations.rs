@@ -1,10 +1,16 @@
 //! Schema changes, which must neither fail the application's writes nor leave stale entries.
 
-use crate::harness::{Deployment, Entries, USERS, table, users, wait_for_failure};
+use crate::harness::{
+    Deployment, Entries, Mode, USERS, in_both_modes, table, users, wait_for_failure,
+};
 
-#[test]
-fn writes_succeed_after_a_column_is_renamed_dropped_or_given_an_unsupported_type() {
-    let (app, follower, cache) = Deployment::followed(USERS, &[users()]);
+in_both_modes!(
+    writes_succeed_after_a_column_is_renamed_dropped_or_given_an_unsupported_type,
+    open_session_invalidates_by_key_after_a_change_to_a_supported_type
+);
+
+fn writes_succeed_after_a_column_is_renamed_dropped_or_given_an_unsupported_type(mode: Mode) {
+    let (app, follower, cache) = Deployment::followed_in(mode, USERS, &[users()]);
     let writes =
         "INSERT INTO users VALUES (9); UPDATE users SET name = 'a'; DELETE FROM users WHERE id = 9";
     // This session has cached the plans of the trigger's function.
@@ -28,9 +34,8 @@ fn writes_succeed_after_a_column_is_renamed_dropped_or_given_an_unsupported_type
     }
 }
 
-#[test]
-fn open_session_invalidates_by_key_after_a_change_to_a_supported_type() {
-    let (app, _follower, cache) = Deployment::followed(USERS, &[users()]);
+fn open_session_invalidates_by_key_after_a_change_to_a_supported_type(mode: Mode) {
+    let (app, _follower, cache) = Deployment::followed_in(mode, USERS, &[users()]);
     let mut writer = app.database.session("writer");
     let update = "UPDATE users SET name = 'a' WHERE id = 1";
     writer.run(update);

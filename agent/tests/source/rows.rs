@@ -1,16 +1,25 @@
 //! The keys and tags that changed rows invalidate.
 
-use crate::harness::{Deployment, Entries, USERS, table, users};
+use crate::harness::{Deployment, Entries, Mode, USERS, in_both_modes, table, users};
 
-#[test]
-fn every_kind_of_write_invalidates_old_and_new_keys_and_tags() {
+in_both_modes!(
+    every_kind_of_write_invalidates_old_and_new_keys_and_tags,
+    only_committed_changes_invalidate,
+    values_have_the_text_of_rust_and_python_in_any_session,
+    huge_rows_commit_and_flush_only_if_a_mapped_column_is_huge,
+    bulk_update_flushes_only_its_table_and_only_for_its_transaction,
+    trigger_uses_no_subtransaction_ids,
+    keys_of_a_latin1_database_are_utf8
+);
+
+fn every_kind_of_write_invalidates_old_and_new_keys_and_tags(mode: Mode) {
     let schema = format!(
         "{USERS} CREATE TABLE teams (id int PRIMARY KEY);
          INSERT INTO teams SELECT generate_series(10, 90, 10);
          ALTER TABLE users ADD FOREIGN KEY (team) REFERENCES teams
              ON DELETE CASCADE ON UPDATE CASCADE"
     );
-    let (app, _follower, cache) = Deployment::followed(&schema, &[users()]);
+    let (app, _follower, cache) = Deployment::followed_in(mode, &schema, &[users()]);
     assert!(app.database.session("follower").try_run("TABLE users").is_err());
     cache.fill(&["1", "#team:10"]);
     for (sql, names) in [
@@ -36,9 +45,8 @@ fn every_kind_of_write_invalidates_old_and_new_keys_and_tags() {
     assert!(cache.has("1") && cache.has("#team:10"));
 }
 
-#[test]
-fn only_committed_changes_invalidate() {
-    let (app, _follower, cache) = Deployment::followed(USERS, &[users()]);
+fn only_committed_changes_invalidate(mode: Mode) {
+    let (app, _follower, cache) = Deployment::followed_in(mode, USERS, &[users()]);
     let mut writer = app.database.session("writer");
     let all = ["1", "2", "3", "#team:10", "#team:20", "#team:30"];
     cache.fill(&all);
@@ -56,14 +64,13 @@ fn only_committed_changes_invalidate() {
     assert!(cache.has("2") && cache.has("#team:20"));
 }
 
-#[test]
-fn values_have_the_text_of_rust_and_python_in_any_session() {
+fn values_have_the_text_of_rust_and_python_in_any_session(mode: Mode) {
     let schema = "CREATE TYPE mood AS ENUM ('so so');
         CREATE TABLE users (s int2, n int8, u uuid, m mood, d date, b bool, t text, v varchar(9))";
     let keys = ["s{s}", "{n}", "{u}", "{m}", "{d}", "{b}", "{{{t}}}"];
     let tables =
         [table("users", "users", &keys, &["all"]), table("users", "pairs", &["{t}:{v}"], &[])];
-    let (app, _follower, cache) = Deployment::followed(schema, &tables);
+    let (app, _follower, cache) = Deployment::followed_in(mode, schema, &tables);
     let uuid = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11";
     let names =
         ["s-7", "9223372036854775807", uuid, "so so", "2024-02-29", "true", "{\"é\n🦀}", "#all"];
@@ -83,33 +90,37 @@ fn values_have_the_text_of_rust_and_python_in_any_session() {
     });
 }
 
-#[test]
-fn huge_rows_commit_and_flush_only_if_a_mapped_column_is_huge() {
+fn huge_rows_commit_and_flush_only_if_a_mapped_column_is_huge(mode: Mode) {
     let schema = "CREATE TABLE users (id text, biography text)";
     let (app, _follower, cache) =
-        Deployment::followed(schema, &[table("users", "users", &["{id}"], &[])]);
+        Deployment::followed_in(mode, schema, &[table("users", "users", &["{id}"], &[])]);
     let mut writer = app.database.session("writer");
-    // Characters and escapes of several bytes count in full.
-    for id in ["repeat('x', 5000000)", "repeat('🦀', 2001)", "repeat('\"', 7000)"] {
-        app.flushes(&cache, || writer.run(&format!("INSERT INTO users VALUES ({id})")));
-    }
-    app.flushes(&cache, || {
-        for bytes in 7_970..=8_001 {
-            writer.run(&format!("INSERT INTO users VALUES (repeat('x', {bytes}))"));
+    app.flushes(&cache, || writer.run("INSERT INTO users VALUES (repeat('x', 5000000))"));
+    // Characters and escapes of several bytes count in full towards a notification's limit.
+    let near_limit = Vec::from_iter((7_970..=8_001).map(|bytes| "x".repeat(bytes)));
+    for ids in [vec!["🦀".repeat(2_001)], vec!["\"".repeat(7_000)], near_limit] {
+        let ids = Vec::from_iter(ids.iter().map(String::as_str));
+        let insert = || {
+            for id in &ids {
+                writer.run(&format!("INSERT INTO users VALUES ('{id}')"));
+            }
+        };
+        match mode {
+            Mode::Notify => app.flushes(&cache, insert),
+            Mode::Log => app.invalidates(&cache, &ids, insert),
         }
-    });
+    }
     app.invalidates(&cache, &["a"], || {
         writer.run("INSERT INTO users VALUES ('a', repeat('x', 5000000))")
     });
 }
 
-#[test]
-fn bulk_update_flushes_only_its_table_and_only_for_its_transaction() {
+fn bulk_update_flushes_only_its_table_and_only_for_its_transaction(mode: Mode) {
     let schema = format!(
         "{USERS} INSERT INTO users SELECT generate_series(4, 30000); CREATE TABLE orders (id int)"
     );
     let tables = [users(), table("orders", "orders", &["{id}"], &[])];
-    let (app, _follower, cache) = Deployment::followed(&schema, &tables);
+    let (app, _follower, cache) = Deployment::followed_in(mode, &schema, &tables);
     let mut writer = app.database.session("writer");
     app.invalidates(&Entries::new(&app.mesh, "orders"), &["7"], || {
         app.flushes(&cache, || {
@@ -118,5 +129,32 @@ fn bulk_update_flushes_only_its_table_and_only_for_its_transaction() {
     });
     app.invalidates(&cache, &["1", "2000", "#team:30"], || {
         writer.run("UPDATE users SET name = 'b' WHERE id <= 2000")
+    });
+}
+
+/// Over 64 subtransactions with IDs in one transaction slow down the snapshots of all sessions.
+fn trigger_uses_no_subtransaction_ids(mode: Mode) {
+    let (app, _follower, cache) = Deployment::followed_in(mode, USERS, &[users()]);
+    let mut writer = app.database.session("writer");
+    let before = writer.run("SELECT pg_current_xact_id()");
+    let used = writer.run(&format!(
+        "BEGIN; INSERT INTO users SELECT generate_series(4, 1000); COMMIT;
+         SELECT pg_current_xact_id()::text::bigint - {before}"
+    ));
+    // Heartbeats and autovacuum take a few.
+    assert!(used.parse::<u32>().expect("a number") < 64, "{used} transaction IDs");
+    app.assert_follows_users(&cache);
+}
+
+fn keys_of_a_latin1_database_are_utf8(mode: Mode) {
+    // The database has only ASCII so far, so it can be relabelled.
+    let schema = "CREATE TABLE users (id text);
+        UPDATE pg_database SET encoding = pg_char_to_encoding('LATIN1') WHERE datname = 'postgres'";
+    let (app, _follower, cache) =
+        Deployment::followed_in(mode, schema, &[table("users", "users", &["{id}"], &[])]);
+    assert_eq!(app.database.admin("SELECT octet_length('é')"), "1");
+    // The bytes of the second are also valid UTF-8.
+    app.invalidates(&cache, &["größe", "Ã©"], || {
+        app.database.write("INSERT INTO users VALUES ('größe'), ('Ã©')");
     });
 }

@@ -1,14 +1,15 @@
 //! Installing and removing the triggers with `weft source sql` and `psql`.
 
-use crate::harness::{Config, Database, Deployment, USERS, table, users};
+use crate::harness::{Config, Database, Deployment, Mode, USERS, in_both_modes, table, users};
+
+in_both_modes!(odd_names_stay_names);
 
 const OBJECTS: &str = "SELECT (SELECT count(*) FROM pg_trigger WHERE tgname ~ '^weft_')
     || ' triggers, ' || (SELECT count(*) FROM pg_proc WHERE proname ~ '^weft_')
     || ' functions, ' || (SELECT count(*) FROM pg_namespace WHERE nspname ~ '^weft_')
     || ' schemas'";
 
-#[test]
-fn odd_names_stay_names() {
+fn odd_names_stay_names(mode: Mode) {
     let names = [
         "Or\"der's",
         "a b.c",
@@ -27,7 +28,7 @@ fn odd_names_stay_names() {
         schema += &format!("CREATE SCHEMA {name}; CREATE TABLE {name}.{name} ({name} int);");
         tables.push(table(&format!("{name}.{name}"), "users", &[&format!("{{{name}}}")], &[]));
     }
-    let (app, _follower, cache) = Deployment::followed(&schema, &tables);
+    let (app, _follower, cache) = Deployment::followed_in(mode, &schema, &tables);
     app.config.check().succeeds();
     app.invalidates(&cache, &["1"], || app.database.write(r#"INSERT INTO "My Users" VALUES (1)"#));
     for name in &names {
@@ -38,15 +39,16 @@ fn odd_names_stay_names() {
             app.invalidates(&cache, &["2"], || app.database.admin(&sql));
         }
     }
-    app.database.psql(&removal(&app.config)).succeeds();
+    app.database.psql(&app.config.removal()).succeeds();
     assert_eq!(app.database.admin(OBJECTS), "0 triggers, 0 functions, 0 schemas");
+    assert_eq!(app.database.admin("SELECT count(*) FROM pg_publication"), "0");
 }
 
 #[test]
 fn script_saved_with_crlf_can_run_twice() {
     let (app, follower, cache) = Deployment::followed(USERS, &[users()]);
     let objects = app.database.admin(OBJECTS);
-    app.database.psql(&removal(&app.config)).succeeds();
+    app.database.psql(&app.config.removal()).succeeds();
     let script = app.config.script().replace('\n', "\r\n");
     for _ in 0..2 {
         app.database.psql(&script).succeeds();
@@ -70,7 +72,7 @@ fn owner_can_install_and_remove_triggers_in_a_migration() {
     assert_eq!(database.admin(OBJECTS), "1 triggers, 1 functions, 1 schemas");
     config.check().succeeds();
     for _ in 0..2 {
-        owner.run(&removal(&config));
+        owner.run(&config.removal());
         assert_eq!(database.admin(OBJECTS), "0 triggers, 0 functions, 0 schemas");
     }
     owner.run("UPDATE users SET name = 'b'; DROP TRIGGER own ON users");
@@ -100,10 +102,6 @@ fn script_and_check_name_the_wrong_table_column_or_type() {
         database.psql(&config.script()).exits(3, words);
         assert_eq!(database.admin(OBJECTS), "0 triggers, 0 functions, 0 schemas", "{name} {key}");
     }
-}
-
-fn removal(config: &Config) -> String {
-    config.run(&["source", "sql", "--drop"]).succeeds()
 }
 
 #[test]

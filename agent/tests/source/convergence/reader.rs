@@ -7,7 +7,7 @@ use weft_test_support::wait_until;
 
 use super::writer::{IDS, TEAMS};
 use crate::agents::POLL_INTERVAL;
-use crate::harness::Session;
+use crate::harness::{Database, Session};
 use crate::support::TIMEOUT;
 
 /// Reloads missing entries on a thread, until it is dropped.
@@ -32,11 +32,13 @@ impl Reader {
     }
 
     /// Waits until every entry is cached and equals the database.
-    pub(super) fn assert_converges(&self, database: &mut Session) {
+    pub(super) fn assert_converges(&self, database: &Database) {
+        let mut session = database.session("writer");
         for (key, sql, _) in entries() {
-            let expected = Some(database.run(&sql));
+            let expected = Some(session.run(&sql));
             let description = format!("{key} goes from {:?} to {expected:?}", self.cache.get(&key));
-            wait_until(&description, TIMEOUT, || self.cache.get(&key) == expected);
+            // A follower takes up to 35 s to notice a promotion.
+            wait_until(&description, 2 * TIMEOUT, || self.cache.get(&key) == expected);
         }
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::Outcome;
+use super::{Database, Mode, Outcome};
 use crate::agents::AgentSpec;
 use crate::support::{loopback_agent, weft};
 
@@ -17,6 +17,13 @@ impl Config {
         Self(file)
     }
 
+    pub(crate) fn with(mode: Mode, url: &str, standbys: &[Database], tables: &[String]) -> Self {
+        let mode = (mode == Mode::Log).then(|| "mode = 'log'\n".to_owned());
+        let urls = Vec::from_iter(standbys.iter().map(|standby| standby.url("follower")));
+        let standbys = (!urls.is_empty()).then(|| format!("standbys = {}\n", json!(urls)));
+        Self::new(url, &[&[mode, standbys].map(Option::unwrap_or_default), tables].concat())
+    }
+
     /// Runs `weft ARGS -c FILE`.
     pub(crate) fn run(&self, args: &[&str]) -> Outcome {
         weft(&[args, &["-c", self.0.path().to_str().expect("valid UTF-8")]].concat()).into()
@@ -24,6 +31,10 @@ impl Config {
 
     pub(crate) fn script(&self) -> String {
         self.run(&["source", "sql"]).succeeds()
+    }
+
+    pub(crate) fn removal(&self) -> String {
+        self.run(&["source", "sql", "--drop"]).succeeds()
     }
 
     pub(crate) fn check(&self) -> Outcome {

@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _};
 use weft_test_support::postgres::{Postgres, program};
+use weft_test_support::wait_until;
 
 use super::{Outcome, block_on};
+use crate::support::TIMEOUT;
 
 /// Neither role may use Weft's schema or functions, and `follower` may not even read a table.
 const ROLES: &str = "
@@ -45,6 +47,29 @@ impl Database {
     #[track_caller]
     pub(crate) fn write(&self, sql: &str) {
         self.session("writer").run(sql);
+    }
+
+    /// Waits until `SELECT condition` returns true.
+    #[track_caller]
+    pub(crate) fn wait_for(&self, condition: &str) {
+        let (mut session, query) = (self.session("weft"), format!("SELECT {condition}"));
+        wait_until(&query, TIMEOUT, || session.run(&query) == "t");
+    }
+
+    /// Applies `NAME = VALUE` to the running server.
+    pub(crate) fn set(&self, setting: &str) {
+        self.admin(&format!("ALTER SYSTEM SET {setting}"));
+        let before = self.admin("SELECT now(), pg_reload_conf()");
+        // A new session has the time at which the postmaster read the file.
+        let is_applied = format!("SELECT pg_conf_load_time() > '{before}'");
+        wait_until(setting, TIMEOUT, || self.admin(&is_applied) == "t");
+    }
+
+    pub(crate) fn restart_with(&mut self, settings: &[&str]) {
+        for setting in settings {
+            self.admin(&format!("ALTER SYSTEM SET {setting}"));
+        }
+        self.server.restart();
     }
 
     /// Runs a script as the superuser. `psql` exits with 3 at the first error.

@@ -3,10 +3,16 @@
 //! To prove that an entry survives, a test must know that the follower has nothing left to publish.
 //! Two more mapped tables serve as barriers: one for notifications, and one for catalog checks.
 
+use std::cell::Cell;
+
+use sqlx::postgres::PgListener;
+use tokio::time::timeout;
 use weft::Mesh;
 use weft_test_support::wait_until;
 
-use super::{Config, Database, Entries, is_publisher, join, table, wait_for_recovery};
+use super::{
+    Config, Database, Entries, Mode, block_on, is_publisher, join, table, wait_for_recovery,
+};
 use crate::agents::Agent;
 use crate::support::TIMEOUT;
 
@@ -20,36 +26,55 @@ const BARRIERS: &str = "CREATE TABLE row_barrier (id int); CREATE TABLE catalog_
 /// An entry that only a flush removes.
 const UNTOUCHED: &str = "#untouched";
 
+/// Two suffice. The others allow for probes, and for the standby's first check of the catalog.
+const HEARTBEATS_UNTIL_CHECKPOINT: usize = 6;
+
 /// Returns the mapping of [`USERS`].
 pub(crate) fn users() -> String {
     table("users", "users", &["{id}"], &["team:{team}"])
 }
 
 pub(crate) struct Deployment {
+    pub(crate) mode: Mode,
     pub(crate) database: Database,
     pub(crate) config: Config,
     pub(crate) tables: Vec<String>,
     pub(crate) mesh: Mesh,
     row_barrier: Entries,
     catalog_barrier: Entries,
+    /// Each barrier has its own row, so that the repeat of an earlier one cannot pass for it.
+    barrier_rows: Cell<u32>,
 }
 
 impl Deployment {
-    /// Creates the schema and its triggers, but starts no follower.
     pub(crate) fn new(schema: &str, tables: &[String]) -> Self {
-        let database = Database::start(&format!("{BARRIERS}{schema}"));
+        Self::new_in(Mode::Notify, schema, tables)
+    }
+
+    pub(crate) fn followed(schema: &str, tables: &[String]) -> (Self, Agent, Entries) {
+        Self::followed_in(Mode::Notify, schema, tables)
+    }
+
+    /// Creates the schema and its triggers, but starts no follower.
+    pub(crate) fn new_in(mode: Mode, schema: &str, tables: &[String]) -> Self {
+        let database = mode.database(&format!("{BARRIERS}{schema}"));
         let barriers = ["row_barrier", "catalog_barrier"];
         let tables = [tables, &barriers.map(|name| table(name, name, &["{id}"], &[]))].concat();
-        let config = Config::new(&database.url("follower"), &tables);
+        let config = Config::with(mode, &database.url("follower"), &[], &tables);
         database.psql(&config.script()).succeeds();
         let mesh = join("application", None);
         let [row_barrier, catalog_barrier] = barriers.map(|name| Entries::new(&mesh, name));
-        Self { database, config, tables, mesh, row_barrier, catalog_barrier }
+        let barrier_rows = Cell::new(0);
+        Self { mode, database, config, tables, mesh, row_barrier, catalog_barrier, barrier_rows }
     }
 
     /// Also starts a publishing follower, and the cache of the namespace `users`.
-    pub(crate) fn followed(schema: &str, tables: &[String]) -> (Self, Agent, Entries) {
-        let deployment = Self::new(schema, tables);
+    pub(crate) fn followed_in(
+        mode: Mode,
+        schema: &str,
+        tables: &[String],
+    ) -> (Self, Agent, Entries) {
+        let deployment = Self::new_in(mode, schema, tables);
         let cache = Entries::new(&deployment.mesh, "users");
         let follower = deployment.follower("first");
         deployment.settle(&follower);
@@ -78,6 +103,42 @@ impl Deployment {
         let truncate = || self.database.admin("TRUNCATE catalog_barrier");
         self.catalog_barrier.loses(&[UNTOUCHED], truncate);
         self.wait_for_notifications();
+    }
+
+    /// Waits until a second follower has received a checkpoint, after which its buffer has no gap.
+    pub(crate) fn wait_for_checkpoint(&self) {
+        let database = &self.database;
+        if self.mode == Mode::Log {
+            database.wait_for("count(confirmed_flush_lsn) = 2 FROM pg_replication_slots");
+            let mut session = database.session("weft");
+            session.run("SELECT pg_create_logical_replication_slot('own', 'test_decoding', true)");
+            let query = format!(
+                "SELECT count(*) >= {HEARTBEATS_UNTIL_CHECKPOINT}
+                 FROM pg_logical_slot_peek_changes('own', NULL, NULL) WHERE data ~ '^message'"
+            );
+            return wait_until("heartbeats arrive", TIMEOUT, || session.run(&query) == "t");
+        }
+        let listeners = "FROM pg_stat_activity WHERE state = 'idle' AND query LIKE 'LISTEN%'";
+        database.wait_for(&format!("count(*) = 2 {listeners}"));
+        let channel =
+            database.admin(&format!("SELECT substring(query FROM 'weft:[0-9a-f]+') {listeners}"));
+        block_on(async {
+            let mut listener = PgListener::connect(&database.url("writer")).await.expect("connect");
+            listener.listen(&channel).await.expect("listen");
+            for _ in 0..HEARTBEATS_UNTIL_CHECKPOINT {
+                timeout(TIMEOUT, listener.recv())
+                    .await
+                    .expect("a heartbeat")
+                    .expect("a connection");
+            }
+        });
+    }
+
+    /// Resumes the replay of a paused standby, and waits for all of its repeats.
+    #[track_caller]
+    pub(crate) fn resume_and_wait_for_repeats(&self, standby: &Database) {
+        self.wait_for_notifications();
+        self.row_barrier.loses(&[&self.barrier_rows.get().to_string()], || standby.resume_replay());
     }
 
     /// Asserts that `action` invalidates the entries `names`, without a flush.
@@ -110,12 +171,16 @@ impl Deployment {
         self.invalidates(cache, &["1", "#team:10"], update);
     }
 
+    /// Waits until the invalidations for all earlier commits have arrived.
     #[track_caller]
-    fn wait_for_notifications(&self) {
+    pub(crate) fn wait_for_notifications(&self) {
         // The first row can share a batch with earlier changes, and overtake them within it.
-        for id in ["1", "2"] {
-            let insert = format!("INSERT INTO row_barrier VALUES ({id})");
-            self.row_barrier.loses(&[id], || self.database.write(&insert));
+        for _ in 0..2 {
+            self.barrier_rows.update(|rows| rows + 1);
+            let id = self.barrier_rows.get().to_string();
+            let insert =
+                format!("SET synchronous_commit = local; INSERT INTO row_barrier VALUES ({id})");
+            self.row_barrier.loses(&[&id], || self.database.write(&insert));
         }
     }
 }

@@ -3,8 +3,10 @@
 mod config;
 mod database;
 mod deployment;
+mod mode;
 mod outcome;
 mod peers;
+mod replication;
 
 use std::sync::LazyLock;
 
@@ -13,9 +15,10 @@ use tokio::runtime::Runtime;
 pub(crate) use self::config::{Config, table};
 pub(crate) use self::database::{Database, Session, url};
 pub(crate) use self::deployment::{Deployment, USERS, users};
+pub(crate) use self::mode::{Mode, in_both_modes};
 pub(crate) use self::outcome::Outcome;
 pub(crate) use self::peers::{
-    Entries, finding, is_publisher, join, wait_for_failure, wait_for_recovery,
+    Entries, finding, is_publisher, join, records, wait_for_failure, wait_for_recovery,
 };
 
 /// Runs `future` on a runtime whose tasks continue while the test blocks.

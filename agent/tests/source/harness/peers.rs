@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use weft::{Cache, EntryOptions, Mesh};
+use weft::{Applied, Cache, EntryOptions, Mesh, WatchEvent, WatchFilter};
 use weft_test_support::wait_until;
 
 use super::block_on;
@@ -47,6 +47,17 @@ impl Entries {
     pub(crate) fn wait_for_flush(&self) {
         self.loses(&["no row's key"], || ());
     }
+}
+
+/// Returns the records of `namespace` that arrive during `action`.
+pub(crate) fn records(mesh: &Mesh, namespace: &str, action: impl FnOnce()) -> Vec<Applied> {
+    let mut watch = block_on(mesh.watch(WatchFilter::namespace(namespace)));
+    action();
+    mesh.publish(namespace, "end", b"").try_now().expect("capacity in the queue");
+    Vec::from_iter(std::iter::from_fn(|| match block_on(watch.next()) {
+        Some(WatchEvent::Applied(record)) => (!record.local).then_some(record),
+        other => panic!("expected a record: {other:?}"),
+    }))
 }
 
 /// Starts a peer that knows nothing about sources.
