@@ -73,7 +73,7 @@ pub(super) use self::commands::run;
 mod commands {
     use std::process::ExitCode;
 
-    use weft_store::source::{DROP_SCRIPT, Verdict};
+    use weft_store::source::{Verdict, drop_script};
 
     use super::{FileArgs, SourceArgs, SourceCommand};
     use crate::cli::exit::{AGENT, CONFIG, Failure, NEGATIVE, USAGE, code};
@@ -83,7 +83,7 @@ mod commands {
 
     pub(in crate::cli) fn run(args: &SourceArgs) -> Result<ExitCode, Failure> {
         match &args.command {
-            SourceCommand::Sql { drop: true, .. } => output::write(DROP_SCRIPT),
+            SourceCommand::Sql { drop: true, .. } => output::write(&drop_script()),
             SourceCommand::Sql { file, source, .. } => sql(&load(file)?, *source),
             SourceCommand::Check(file) => check(&load(file)?),
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tempfile::{NamedTempFile, TempDir};
 use weft_test_support::postgres::{program, quit};
-use weft_test_support::servers::{START_TIMEOUT, Server};
+use weft_test_support::servers::Server;
 use weft_test_support::wait_until;
 
 use crate::harness::{Config, Database, Outcome, USERS, users};
@@ -136,7 +136,7 @@ fn unix_socket_works_in_both_forms_and_needs_no_tls() {
         postgres
     });
     server.spawn();
-    wait_until("the server starts", START_TIMEOUT, || server.log().contains("ready to accept"));
+    wait_until("the server starts", crate::support::TIMEOUT, || server.log().contains("ready to accept"));
     let port = server.addr().port();
     let encoded = directory.replace('/', "%2F");
     site.compare(&format!("postgres://follower@{encoded}:{port}/postgres"), &[], &[]);

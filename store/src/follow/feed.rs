@@ -19,6 +19,17 @@ pub(super) trait Feed {
     /// Returns the server's address, for the log.
     fn address(&self) -> String;
 
+    /// Returns the deadline of `connect`.
+    fn connect_timeout(&self) -> Duration {
+        CONNECT_TIMEOUT
+    }
+
+    /// Returns the deadline of `subscribe`. The follower reports a fault while it waits for longer
+    /// than a connection may take.
+    fn subscribe_timeout(&self) -> Duration {
+        self.connect_timeout()
+    }
+
     async fn connect(&self) -> Result<Self::Control, Fault>;
 
     /// Subscribes to changes, and to the heartbeat channel of `control`.
@@ -26,6 +37,9 @@ pub(super) trait Feed {
 }
 
 pub(super) trait Control {
+    /// Whether equal results of `server` prove that two connections lead to one feed.
+    const IDENTIFIES_SERVER: bool = false;
+
     /// Identifies the server and its role. A restart or failover changes the result.
     fn server(&self) -> &str;
 
@@ -39,6 +53,16 @@ pub(super) trait Control {
 
     /// Checks that the server reports all changes. Fails if its role has changed.
     async fn check(&mut self) -> Result<Check, Fault>;
+
+    /// Returns a position in the server's log that follows all changes received so far.
+    async fn position(&mut self) -> Result<u64, Fault> {
+        Ok(0)
+    }
+
+    /// Returns the position that each of the server's standbys is known to have replayed.
+    fn replayed(&self) -> Vec<u64> {
+        Vec::new()
+    }
 }
 
 pub(super) trait Listener {
@@ -46,10 +70,15 @@ pub(super) trait Listener {
     async fn receive(&mut self) -> Result<Message, Fault>;
 }
 
+#[cfg_attr(not(feature = "source"), expect(dead_code, reason = "only a source holds changes back"))]
 pub(super) enum Message {
     Changes(Vec<Change>),
     /// A text on the heartbeat channel.
     Heartbeat(String),
+    /// The same, ahead of earlier changes that the listener still holds back.
+    EarlyHeartbeat(String),
+    /// The changes that preceded this early heartbeat have now been delivered.
+    Settled(String),
 }
 
 /// The cached values that a write has made stale.
@@ -68,6 +97,8 @@ pub(super) enum ChangeKind {
     Tag,
     /// Any key may have changed.
     All,
+    /// Changes may have been missed, so the target is soft-invalidated.
+    Missed,
 }
 
 impl Message {
@@ -84,6 +115,8 @@ pub(super) struct Check {
     pub(super) unverified: Option<String>,
     /// Whether the data was replaced without notifications since the previous check.
     pub(super) was_replaced: bool,
+    /// The flushes of single targets, which other followers with the same state also find.
+    pub(super) changes: Vec<Change>,
 }
 
 /// The reason why a follower has no proof that events reach it.

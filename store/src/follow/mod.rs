@@ -41,6 +41,12 @@ pub use self::redis::follow_redis;
 /// The minimum time between two connection attempts.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Identifies a PostgreSQL server and database. It includes the read-only mode, because `NOTIFY`
+/// still works on a former primary that was made read-only.
+#[cfg(any(feature = "postgres", feature = "source"))]
+const POSTGRES_IDENTITY: &str = "concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), \
+    current_database(), current_setting('transaction_read_only'))";
+
 /// Invalidates the keys that `feed` reports, until this peer leaves the mesh.
 ///
 /// With `catch_up`, the follower invalidates the namespace as soon as it listens. Otherwise it

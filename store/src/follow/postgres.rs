@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
-use sqlx::postgres::{PgConnectOptions, PgListener, PgNotification, PgPoolOptions};
-use sqlx::{Connection as _, PgConnection, PgPool, Row as _};
+use sqlx::postgres::{PgListener, PgPoolOptions};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, PgPool, Row as _};
 use weft::Mesh;
 
 use super::feed::{ChangeKind, Check, Control, Fault, FaultKind, Feed, Listener, Message};
-use super::{ChannelName, follow};
+use super::{ChannelName, POSTGRES_IDENTITY, follow};
 
 /// The SQLSTATE of a server that is starting up or shutting down.
 const CANNOT_CONNECT_NOW: &str = "57P03";
@@ -126,7 +126,12 @@ impl Feed for Notifications {
     }
 
     async fn subscribe(&self, _: &mut Sender) -> Result<Receiver, Fault> {
-        let mut listener = open_listener((*self.pool.connect_options()).clone()).await?;
+        // `PgListener` accepts only a pool, so it gets a private one.
+        let pool = PgPoolOptions::new().max_connections(1).max_lifetime(None).idle_timeout(None);
+        let pool = pool.connect_lazy_with((*self.pool.connect_options()).clone());
+        let mut listener = PgListener::connect_with(&pool).await?;
+        // Reconnecting would hide that notifications were lost.
+        listener.eager_reconnect(false);
         listener.listen_all([self.channel.as_str(), self.heartbeats.as_str()]).await?;
         Ok(Receiver { listener, heartbeats: self.heartbeats.clone() })
     }
@@ -146,13 +151,17 @@ impl Control for Sender {
     }
 
     async fn send(&mut self, text: &str) -> Result<(), Fault> {
-        let notify = sqlx::query("SELECT pg_notify($1, $2)").bind(&self.feed.heartbeats).bind(text);
+        // Behind a stalled commit, an abandoned heartbeat would keep its connection on the server.
+        let query = "SELECT pg_notify($1, $2), set_config('lock_timeout', '2900ms', true)";
+        let notify = sqlx::query(query).bind(&self.feed.heartbeats).bind(text);
         notify.execute(&mut self.connection).await?;
         Ok(())
     }
 
     async fn check(&mut self) -> Result<Check, Fault> {
-        expect_server(&mut self.connection, &self.server).await?;
+        if identify(&mut self.connection).await? != self.server {
+            return Err(Fault::connection("the server or its read-only mode has changed"));
+        }
         let (mut check, channel) = (Check::default(), &self.feed.channel);
         for table in &self.feed.tables {
             let query = sqlx::query_scalar(TRIGGERS).bind(table).bind(channel);
@@ -178,7 +187,8 @@ struct Receiver {
 
 impl Listener for Receiver {
     async fn receive(&mut self) -> Result<Message, Fault> {
-        let notification = next_notification(&mut self.listener).await?;
+        let notification = self.listener.try_recv().await?;
+        let notification = notification.ok_or_else(|| Fault::connection("connection lost"))?;
         Ok(match notification.payload() {
             text if notification.channel() == self.heartbeats => Message::Heartbeat(text.into()),
             "" => Message::change(ChangeKind::All, ""),
@@ -187,37 +197,10 @@ impl Listener for Receiver {
     }
 }
 
-pub(super) async fn open_listener(options: PgConnectOptions) -> Result<PgListener, Fault> {
-    // `PgListener` accepts only a pool, so it gets a private one.
-    let pool = PgPoolOptions::new().max_connections(1).max_lifetime(None).idle_timeout(None);
-    let mut listener = PgListener::connect_with(&pool.connect_lazy_with(options)).await?;
-    // Reconnecting would hide that notifications were lost.
-    listener.eager_reconnect(false);
-    Ok(listener)
-}
-
-pub(super) async fn next_notification(listener: &mut PgListener) -> Result<PgNotification, Fault> {
-    listener.try_recv().await?.ok_or_else(|| Fault::connection("connection lost"))
-}
-
-/// Identifies the server and database. The result includes the read-only mode, because `NOTIFY`
-/// still works on a former primary that was made read-only.
-pub(super) async fn identify(connection: &mut PgConnection) -> Result<String, sqlx::Error> {
-    let query = "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), \
-                 current_database(), current_setting('transaction_read_only'))";
+async fn identify(connection: &mut PgConnection) -> Result<String, sqlx::Error> {
+    let query = AssertSqlSafe(format!("SELECT {POSTGRES_IDENTITY}"));
     // Behind a pooler in transaction mode, a prepared statement would fail with an obscure error.
     sqlx::raw_sql(query).fetch_one(connection).await?.try_get(0)
-}
-
-/// Fails unless [`identify`] still returns `server`.
-pub(super) async fn expect_server(
-    connection: &mut PgConnection,
-    server: &str,
-) -> Result<(), Fault> {
-    if identify(connection).await? != server {
-        return Err(Fault::connection("the server or its read-only mode has changed"));
-    }
-    Ok(())
 }
 
 impl From<sqlx::Error> for Fault {

@@ -42,6 +42,9 @@ pub(super) struct Activity {
     pub(super) catch_ups: u64,
     /// The flushes that the database asked for.
     pub(super) flushes: u64,
+    /// What the feed's last check found wrong with single tables or standbys, with the remedies.
+    #[cfg(feature = "source")]
+    pub(super) problems: Vec<String>,
 }
 
 impl Report {
@@ -63,7 +66,7 @@ enum Call {
 pub(super) fn may_be_cached(Change { kind, text, .. }: &Change) -> bool {
     match kind {
         ChangeKind::Tag => (1..=TAG_BYTES_MAX).contains(&text.len()),
-        ChangeKind::Key | ChangeKind::All => text.len() <= KEY_BYTES_MAX,
+        ChangeKind::Key | ChangeKind::All | ChangeKind::Missed => text.len() <= KEY_BYTES_MAX,
     }
 }
 
@@ -130,18 +133,21 @@ impl<'a> Publisher<'a> {
         changes.sort_by_key(|change| change.target);
         let mut calls = Vec::new();
         for run in changes.chunk_by_mut(|a, b| a.target == b.target) {
-            // A target has either keys or tags, and a flush covers them.
-            let change = run.iter().find(|it| it.kind == ChangeKind::All).unwrap_or(&run[0]);
-            let (namespace, kind) = (self.targets[change.target], change.kind);
-            let texts = run.iter_mut().map(|change| std::mem::take(&mut change.text));
-            match kind {
-                ChangeKind::All => calls.push((namespace, Call::All)),
-                ChangeKind::Key => calls.push((namespace, Call::Keys(texts.collect()))),
-                ChangeKind::Tag => {
-                    let tags = BTreeSet::from_iter(texts).into_iter();
-                    calls.extend(tags.map(|tag| (namespace, Call::Tag(tag))));
-                }
+            let namespace = self.targets[run[0].target];
+            let mut texts = |kind| {
+                let changes = run.iter_mut().filter(|change| change.kind == kind);
+                Vec::from_iter(changes.map(|change| std::mem::take(&mut change.text)))
+            };
+            if !texts(ChangeKind::All).is_empty() {
+                calls.push((namespace, Call::All));
+                continue;
             }
+            // A soft flush does not cover keys and tags, whose entries may not be served at all.
+            let (keys, tags) =
+                (texts(ChangeKind::Key), BTreeSet::from_iter(texts(ChangeKind::Tag)));
+            calls.extend((!keys.is_empty()).then_some((namespace, Call::Keys(keys))));
+            calls.extend(tags.into_iter().map(|tag| (namespace, Call::Tag(tag))));
+            calls.extend(texts(ChangeKind::Missed).first().map(|_| (namespace, Call::CatchUp)));
         }
         calls
     }

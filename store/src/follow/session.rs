@@ -5,6 +5,7 @@
 //! the control connection to prove that events still arrive.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::election::{Action, BufferLimits, Election, Event, Heartbeat};
-use super::feed::{CONNECT_TIMEOUT, Control, Fault, FaultKind, Feed, Listener, Message, step};
+use super::feed::{Change, Control, Fault, FaultKind, Feed, Listener, Message, step};
 use super::health::Health;
 use super::publish::{Publisher, may_be_cached};
 use super::random_id;
@@ -20,6 +21,11 @@ use super::witness::Witness;
 
 /// The deadline for a command, and for a probe to return.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Only the subscription of a replication slot can take longer than a connection.
+pub(super) const SUBSCRIPTION_WAITS: &str = "a new replication slot is waiting for transactions \
+    that have written; wait for them, or end them (see `backend_xid` and `xact_start` in \
+    pg_stat_activity)";
 
 /// The time between checks of the server.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,16 +43,19 @@ const UNVERIFIED_CHECKS_MAX: u32 = 10;
 /// The resolution of the election's timers.
 const ELECTION_TICK: Duration = Duration::from_millis(100);
 
+/// How often a follower compares its repeats with the positions of the database's standbys.
+pub(super) const REPLAY_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Follows `feed` until a step fails.
 pub(super) async fn run(
     feed: &impl Feed,
     publisher: Publisher<'_>,
     health: &Health<'_>,
 ) -> Result<Infallible, Fault> {
-    let mut control = step("connect", CONNECT_TIMEOUT, feed.connect()).await?;
-    let listener = step("subscribe", CONNECT_TIMEOUT, feed.subscribe(&mut control)).await?;
+    let mut control = step("connect", feed.connect_timeout(), feed.connect()).await?;
+    let listener = subscribe(feed, &mut control, health).await?;
     // The election starts only now, so that its catch-up invalidation follows the subscription.
-    let session = Session::new(health, Witness::new(publisher.mesh));
+    let session = Session::new(health, Witness::new(publisher.mesh), control.replayed().len());
     control.server().clone_into(&mut publisher.report.activity().server);
     let working = async {
         session.probe(&mut control).await?;
@@ -66,6 +75,19 @@ pub(super) async fn run(
     failed
 }
 
+async fn subscribe<F: Feed>(
+    feed: &F,
+    control: &mut F::Control,
+    health: &Health<'_>,
+) -> Result<F::Listener, Fault> {
+    let mut listener = pin!(step("subscribe", feed.subscribe_timeout(), feed.subscribe(control)));
+    if let Ok(result) = timeout(feed.connect_timeout() + CHECK_INTERVAL, &mut listener).await {
+        return result;
+    }
+    health.disconnected(Fault::connection(SUBSCRIPTION_WAITS));
+    listener.await
+}
+
 struct Session<'a> {
     start: Instant,
     health: &'a Health<'a>,
@@ -80,13 +102,13 @@ struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    fn new(health: &'a Health<'a>, witness: Witness<'a>) -> Self {
+    fn new(health: &'a Health<'a>, witness: Witness<'a>, standbys: usize) -> Self {
         let start = Instant::now();
         Self {
             start,
             health,
             witness,
-            election: Mutex::new(Election::new(random_id(), BufferLimits::DEFAULT)),
+            election: Mutex::new(Election::new(random_id(), BufferLimits::DEFAULT, standbys)),
             wake: Notify::new(),
             received: watch::Sender::new(start),
             probes: watch::Sender::default(),
@@ -97,25 +119,39 @@ impl<'a> Session<'a> {
         loop {
             let message = listener.receive().await?;
             self.received.send_replace(Instant::now());
-            let now = self.start.elapsed();
             match message {
-                Message::Changes(changes) => {
-                    for change in changes.into_iter().filter(may_be_cached) {
-                        self.election().receive(Event::Change(change), now);
-                    }
-                }
+                Message::Changes(changes) => self.receive_changes(changes),
                 Message::Heartbeat(text) => {
-                    let Some(heartbeat) = Heartbeat::decode(&text) else {
-                        self.probes.send_modify(|probes| probes.retain(|probe| *probe != text));
-                        continue;
-                    };
-                    self.health.heartbeat_from(heartbeat.sender);
-                    if self.witness.counts(&text) {
-                        self.election().receive(Event::Heartbeat(heartbeat), now);
-                    }
+                    self.receive_heartbeat(&text);
+                    self.settle(&text);
                 }
+                Message::EarlyHeartbeat(text) => self.receive_heartbeat(&text),
+                Message::Settled(text) => self.settle(&text),
             }
             self.wake.notify_one();
+        }
+    }
+
+    fn receive_changes(&self, changes: Vec<Change>) {
+        let now = self.start.elapsed();
+        for change in changes.into_iter().filter(may_be_cached) {
+            self.election().receive(Event::Change(change), now);
+        }
+    }
+
+    fn receive_heartbeat(&self, text: &str) {
+        let Some(heartbeat) = Heartbeat::decode(text) else {
+            return self.probes.send_modify(|probes| probes.retain(|probe| probe != text));
+        };
+        self.health.heartbeat_from(heartbeat.sender);
+        if self.witness.counts(text) {
+            self.election().receive(Event::Heartbeat(heartbeat), self.start.elapsed());
+        }
+    }
+
+    fn settle(&self, text: &str) {
+        if let Some(heartbeat) = Heartbeat::decode(text) {
+            self.election().receive(Event::Settled(heartbeat), self.start.elapsed());
         }
     }
 
@@ -150,16 +186,19 @@ impl<'a> Session<'a> {
         control: &mut impl Control,
         mut heartbeats: mpsc::Receiver<Heartbeat>,
     ) -> Result<Infallible, Fault> {
+        let server = control.server().to_owned();
+        let tick = if control.replayed().is_empty() { CHECK_INTERVAL } else { REPLAY_INTERVAL };
         let checks = async {
             let mut unverified_checks = 0;
             loop {
                 let next_check = Instant::now() + CHECK_INTERVAL;
-                while let Ok(Some(heartbeat)) = timeout_at(next_check, heartbeats.recv()).await {
-                    let text = self.witness.mark(heartbeat);
-                    step("send a heartbeat", COMMAND_TIMEOUT, control.send(&text)).await?;
-                    if Instant::now() >= next_check {
-                        break;
+                while Instant::now() < next_check {
+                    let deadline = next_check.min(Instant::now() + tick);
+                    if let Ok(Some(heartbeat)) = timeout_at(deadline, heartbeats.recv()).await {
+                        let text = self.witness.mark(heartbeat);
+                        step("send a heartbeat", COMMAND_TIMEOUT, control.send(&text)).await?;
                     }
+                    self.track_replay(control).await?;
                 }
                 let quiet_for = self.received.borrow().elapsed();
                 if quiet_for > QUIET_MAX {
@@ -174,19 +213,37 @@ impl<'a> Session<'a> {
         };
         tokio::select! {
             failed = checks => failed,
-            failed = self.check_address(feed) => failed,
+            failed = self.check_address(feed, &server) => failed,
         }
     }
 
+    /// Releases the repeats that a standby of the database has replayed.
+    async fn track_replay(&self, control: &mut impl Control) -> Result<(), Fault> {
+        if self.election().repeats.request_position() {
+            let position = step("read the log's position", COMMAND_TIMEOUT, control.position());
+            let position = position.await?;
+            self.election().repeats.set_position(position);
+        }
+        self.election().repeats.set_replayed(&control.replayed());
+        self.wake.notify_one();
+        Ok(())
+    }
+
     /// Detects a failover that leaves the old server running and its connections open.
-    async fn check_address(&self, feed: &impl Feed) -> Result<Infallible, Fault> {
+    async fn check_address<F: Feed>(&self, feed: &F, server: &str) -> Result<Infallible, Fault> {
         loop {
             sleep(ADDRESS_CHECK_INTERVAL).await;
             // A server at its connection limit still serves the existing connections.
-            let Ok(mut control) = step("connect", CONNECT_TIMEOUT, feed.connect()).await else {
+            let Ok(mut control) = step("connect", feed.connect_timeout(), feed.connect()).await
+            else {
                 continue;
             };
-            if let Err(Fault { reason, .. }) = self.probe(&mut control).await {
+            let result = match F::Control::IDENTIFIES_SERVER {
+                true if control.server() == server => Ok(()),
+                true => Err(Fault::connection("its start time or read-only mode differs")),
+                false => self.probe(&mut control).await,
+            };
+            if let Err(Fault { reason, .. }) = result {
                 self.health.require_catch_up();
                 let reason = format!("the address may lead to another server now: {reason}");
                 return Err(Fault::connection(reason));
@@ -220,6 +277,7 @@ impl<'a> Session<'a> {
         if check.was_replaced {
             self.election().request_invalidate_all();
         }
+        self.receive_changes(check.changes);
         self.wake.notify_one();
         Ok(fault)
     }
@@ -230,7 +288,7 @@ impl<'a> Session<'a> {
         publisher.report.activity().is_publisher = false;
         publisher.report.activity().server.clear();
         // Otherwise a series of sessions, each too short for an election, would never invalidate.
-        if !election.is_complete() {
+        if !election.is_complete() || election.repeats.has_flush() {
             self.health.require_catch_up();
         }
         while let Some(invalidation) = election.next_invalidation() {

@@ -10,14 +10,22 @@
 //! lower ID continues. A publisher that is isolated from the mesh says so in its heartbeats, and
 //! others publish alongside it.
 //!
+//! A feed may hold a change back until readers can see it, and let heartbeats overtake it. Such a
+//! heartbeat becomes a checkpoint only once it is [settled](Event::Settled). If the database has
+//! standbys of its own, a checkpoint also waits for the [`Repeats`].
+//!
 //! The state machine does no I/O. Times are measured from the subscription.
 
+mod repeats;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use self::repeats::Repeats;
+#[cfg(feature = "source")]
+pub(super) use self::repeats::STANDBYS_MAX;
 use super::feed::Change;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,6 +72,8 @@ impl Heartbeat {
 pub(super) enum Event {
     Change(Change),
     Heartbeat(Heartbeat),
+    /// All changes that precede this heartbeat in the database have been received.
+    Settled(Heartbeat),
 }
 
 impl Event {
@@ -78,7 +88,7 @@ pub(super) enum Action {
     Send(Heartbeat),
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Invalidation {
     /// Soft-invalidates every target, because changes may have been missed.
     CatchUp,
@@ -116,11 +126,13 @@ pub(super) struct Election {
     heartbeat_sent: Option<Duration>,
     /// The heartbeat that this follower sent last, with its current progress.
     own: Heartbeat,
+    pub(super) repeats: Repeats,
 }
 
 impl Election {
-    /// Creates a standby that has just subscribed. `id` must be unique.
-    pub(super) const fn new(id: u64, limits: BufferLimits) -> Self {
+    /// Creates a standby that has just subscribed to a database with this many `replicas`. `id`
+    /// must be unique.
+    pub(super) const fn new(id: u64, limits: BufferLimits, replicas: usize) -> Self {
         Self {
             id,
             limits,
@@ -133,6 +145,7 @@ impl Election {
             heartbeat_received: Duration::ZERO,
             heartbeat_sent: None,
             own: Heartbeat { sender: id, number: 0, checkpoint: 0, is_isolated: false },
+            repeats: Repeats::new(replicas, limits.events),
         }
     }
 
@@ -155,8 +168,10 @@ impl Election {
     }
 
     pub(super) fn receive(&mut self, event: Event, now: Duration) {
-        if let Event::Heartbeat(heartbeat) = event {
-            self.receive_heartbeat(heartbeat, now);
+        match event {
+            Event::Heartbeat(heartbeat) => self.receive_heartbeat(heartbeat, now),
+            Event::Settled(heartbeat) if heartbeat.sender != self.id => return,
+            _ => {}
         }
         self.buffer_key_bytes += event.key_bytes();
         self.buffer.push_back(event);
@@ -183,6 +198,10 @@ impl Election {
                 self.request_catch_up();
             }
         }
+        let checkpoint = self.repeats.checkpoint();
+        if !self.own.is_isolated {
+            self.own.checkpoint = checkpoint;
+        }
         // A heartbeat precedes the backlog, so that a busy publisher keeps its role.
         let is_due = self.heartbeat_sent.is_none_or(|sent| now >= sent + HEARTBEAT_INTERVAL);
         if self.is_publisher && is_due {
@@ -195,6 +214,10 @@ impl Election {
 
     /// Like [`next`](Self::next), but neither takes over nor sends heartbeats.
     pub(super) fn next_invalidation(&mut self) -> Option<Invalidation> {
+        self.repeats.next().or_else(|| self.next_new().inspect(|it| self.repeats.push(it)))
+    }
+
+    fn next_new(&mut self) -> Option<Invalidation> {
         if let Some(requested) = self.requested.take() {
             self.is_complete = true;
             return Some(requested);
@@ -208,10 +231,9 @@ impl Election {
                 Event::Change(change) if changes.len() < BATCH_CHANGES_MAX => {
                     changes.push(change.clone());
                 }
-                Event::Heartbeat(heartbeat) if changes.is_empty() => {
-                    if heartbeat.sender == self.id && !self.own.is_isolated {
-                        self.own.checkpoint = heartbeat.number;
-                    }
+                Event::Heartbeat(_) => {}
+                Event::Settled(heartbeat) if changes.is_empty() => {
+                    self.repeats.defer_checkpoint(heartbeat.number);
                 }
                 _ => break,
             }

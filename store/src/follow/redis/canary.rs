@@ -82,7 +82,7 @@ impl Canary {
                 "cannot verify keyspace notifications: permit CONFIG GET and INFO, or writing and \
                  subscribing to the keys {KEY_PREFIX}* ({cause})"
             )),
-            was_replaced: false,
+            ..Check::default()
         };
         if self.results.is_none() {
             return Ok(unusable("subscribing is forbidden"));
@@ -104,7 +104,7 @@ impl Canary {
                 missing.join(", ")
             )
         });
-        Ok(Check { unverified, was_replaced })
+        Ok(Check { unverified, was_replaced, ..Check::default() })
     }
 
     /// Causes all [`EVENTS`] and the end mark. Returns whether the marker had disappeared.

@@ -75,7 +75,7 @@ pub(super) async fn check_info(
     let unverified = (current.is_linked == Some(false))
         .then(|| "the server is a replica that is not connected to its primary".to_owned());
     *previous = current;
-    Ok(Check { unverified, was_replaced })
+    Ok(Check { unverified, was_replaced, ..Check::default() })
 }
 
 /// The parts of `INFO` that reveal changes without notifications.

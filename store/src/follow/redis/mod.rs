@@ -216,7 +216,7 @@ impl Control for Sender {
         let unverified = info_check.unverified.or(flags).or(cluster_problem);
         let check = match canary {
             Some(canary) if unverified.is_none() => canary.check(connection).await?,
-            _ => Check { unverified, was_replaced: false },
+            _ => Check { unverified, ..Check::default() },
         };
         Ok(Check { was_replaced: check.was_replaced || info_check.was_replaced, ..check })
     }

@@ -1,28 +1,60 @@
 //! Verifies the triggers, and detects the changes that fire none, such as `TRUNCATE`.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use sqlx::{AssertSqlSafe, PgConnection, Row as _};
-
-use super::mapping::Trigger;
-use super::name::identifier;
-use super::script::{self, QUEUE_USAGE_MAX, SKIP_LOCK, TWO_PHASE_WARNING};
+use super::Mode;
+use super::function::{self, QUEUE_USAGE_MAX, SKIP_LOCK};
+use super::mapping::Mapping;
+use super::script::{self, FIRES_FOR_ALL_ROWS};
+use super::server::{Server, columns, parse};
+use crate::follow::ChannelName;
+use crate::follow::feed::Fault;
 
 const REINSTALL: &str = "run the script that `weft source sql` prints for this configuration";
 pub(super) const QUEUE_PROBLEM: &str = "the triggers have stopped notifying, because the server's \
     notification queue is filling up; end the session that has run LISTEN and is frozen or in a \
     long transaction (see `wait_event` and `xact_start` in pg_stat_activity)";
-const SKIPPED: &str = "a writer could not notify, because the queue was filling up or it lacks a \
-    privilege; run `weft source check` if this recurs";
+const SKIPPED: &str = "a writer could not report a change, because it lacks a privilege or the \
+    notification queue was filling up; run `weft source check` if this recurs";
+
+/// The planner overestimates recursive queries, and would compile these for each check.
+pub(super) const SETTINGS: &str = "SET LOCAL jit = off; SET LOCAL search_path = pg_catalog;";
 
 /// For each row of [`script::tables`]: a member that lacks the trigger, one on which it does not
-/// always fire, and a version. The `tgtype` 29 is a row trigger after all three operations.
+/// always fire, and two texts that describe the table.
 ///
-/// The version changes with any DDL that can change rows or hide their changes. It uses `xmin`, so
-/// that DDL which is undone between two checks still counts. A partition that comes and goes leaves
-/// no row, but counts in the statistics of `pg_inherits`.
+/// Both change with any DDL that can change rows or hide their changes. They use `xmin`, so that DDL
+/// which is undone between two checks still counts. A partition that comes and goes leaves no row,
+/// but counts in the statistics of `pg_inherits`.
+///
+/// The first is the state, which followers of all releases compare. The second, the version, ignores
+/// a `GRANT` that changes nothing: it takes renames from the table's type, and uses the table's own
+/// `xmin` only where row-level security could have been switched off and on.
 const TRIGGERS: &str = "
-    SELECT trigger_name::text, problem, prosrc, missing, disabled, concat(p.xmin, members, (
+    SELECT trigger_name, problem, prosrc, missing, disabled, concat(p.xmin, states, shared),
+        concat(p.xmin, versions, shared)
+    FROM mapped
+    LEFT JOIN pg_proc p ON proname = trigger_name AND pronamespace = to_regnamespace('weft_source'),
+    LATERAL (
+        SELECT min(c.oid::regclass::text) FILTER (WHERE t.oid IS NULL) AS missing,
+            min(c.oid::regclass::text) FILTER (WHERE tgenabled <> 'A') AS disabled,
+            bool_or(relhassubclass) AS has_children,
+            array_agg(concat_ws(' ', c.oid, c.xmin, relfilenode, t.xmin, parents)
+                ORDER BY c.oid) AS states,
+            array_agg(concat_ws(' ', c.oid, relfilenode, t.xmin, parents,
+                (SELECT xmin FROM pg_type WHERE oid = reltype),
+                ARRAY(SELECT unnest(relacl)::text ORDER BY 1),
+                CASE WHEN relrowsecurity OR EXISTS (SELECT FROM pg_policy WHERE polrelid = c.oid)
+                    THEN c.xmin END
+            ) ORDER BY c.oid) AS versions
+        FROM pg_class c
+        LEFT JOIN pg_trigger t
+            ON tgrelid = c.oid AND tgname = trigger_name AND tgfoid = p.oid AND FIRES_FOR_ALL_ROWS,
+        LATERAL (SELECT ARRAY(SELECT xmin FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno)
+            OFFSET 0) inherited (parents)
+        WHERE c.oid = ANY (tree)
+    ) family,
+    LATERAL (SELECT concat((
         SELECT array_agg(concat(a.xmin, ARRAY(
             WITH RECURSIVE types (id) AS (
                 SELECT atttypid
@@ -31,21 +63,8 @@ const TRIGGERS: &str = "
         )) ORDER BY attnum)
         FROM pg_attribute a WHERE attrelid = root AND attnum > 0
     ), ARRAY(SELECT r.xmin FROM pg_policy r WHERE polrelid = root ORDER BY r.oid),
-    CASE WHEN has_children THEN pg_stat_get_tuples_deleted('pg_inherits'::regclass) END) AS version
-    FROM mapped
-    LEFT JOIN pg_proc p ON proname = trigger_name AND pronamespace = to_regnamespace('weft_source'),
-    LATERAL (
-        SELECT min(c.oid::regclass::text) FILTER (WHERE t.oid IS NULL) AS missing,
-            min(c.oid::regclass::text) FILTER (WHERE tgenabled <> 'A') AS disabled,
-            bool_or(relhassubclass) AS has_children,
-            array_agg(concat_ws(' ', c.oid, c.xmin, relfilenode, t.xmin,
-                ARRAY(SELECT i.xmin FROM pg_inherits i WHERE inhrelid = c.oid ORDER BY inhseqno)
-            ) ORDER BY c.oid) AS members
-        FROM pg_class c
-        LEFT JOIN pg_trigger t ON tgrelid = c.oid AND tgname = trigger_name AND tgfoid = p.oid
-            AND tgtype = 29 AND tgqual IS NULL AND tgattr::text = ''
-        WHERE c.oid = ANY (tree)
-    ) family";
+    CASE WHEN has_children THEN pg_stat_get_tuples_deleted('pg_inherits'::regclass) END)
+    OFFSET 0) columns (shared)";
 
 /// The queue's usage, and the state of the sequence that counts skips if every writer can use it.
 const QUEUE: &str = "
@@ -56,88 +75,95 @@ const QUEUE: &str = "
             THEN concat_ws(' ', oid, pg_sequence_last_value(oid)) END
         FROM pg_class WHERE relname = 'skipped' AND relnamespace = to_regnamespace('weft_source'))";
 
-/// A transaction that has skipped a notification and is still open. A prepared one has no process.
-const SKIPPING: &str = "
-    SELECT coalesce('process ' || pid, 'PREPARE TRANSACTION') FROM pg_locks
-    WHERE locktype = 'advisory' AND classid = $1::oid AND objid = $2::oid AND objsubid = 2
-        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-    ORDER BY pid LIMIT 1";
-
-/// The functions of a trigger that a hardened server may have revoked.
-const REVOKED: &str = "
-    SELECT oid::regprocedure::text FROM pg_proc
-    WHERE proname IN ('pg_notify', 'pg_notification_queue_usage', 'set_config')
-        AND NOT has_function_privilege('public', oid, 'EXECUTE')";
-
-const UNUSED: &str = "
-    SELECT proname::text, min(tgrelid)::regclass::text FROM pg_proc p JOIN pg_trigger ON tgfoid = p.oid
-    WHERE pronamespace = to_regnamespace('weft_source') AND proname <> ALL ($1) GROUP BY 1 ORDER BY 1";
-
 /// The state of a database at one check.
-#[derive(Default)]
 pub(super) struct Inspection {
-    pub(super) problems: Vec<String>,
-    /// The version of each trigger's table, by the trigger's name.
-    pub(super) versions: BTreeMap<String, String>,
+    /// One for each trigger of the mapping.
+    pub(super) tables: Vec<TableState>,
+    /// Why the changes of any table may go unreported, if they may.
+    pub(super) unverified: Option<String>,
     /// The state of the skip counter, if all the transactions that it counts have ended.
-    pub(super) skips: Option<String>,
+    skips: Option<String>,
+}
+
+pub(super) struct TableState {
+    pub(super) problem: Option<String>,
+    pub(super) version: String,
+    /// The trigger's name and the state.
+    state: (String, String),
+}
+
+impl Inspection {
+    /// Returns a hash that is the same for all followers of a server.
+    pub(super) fn state(&self) -> u64 {
+        let states = BTreeSet::from_iter(self.tables.iter().map(|table| &table.state));
+        let parts = states.into_iter().map(|(_, state)| state).chain(&self.skips);
+        parts.fold(ChannelName::EMPTY, ChannelName::with).hash
+    }
+
+    /// Returns the problems of single tables.
+    pub(super) fn problems(&self) -> impl Iterator<Item = String> {
+        self.tables.iter().filter_map(|table| table.problem.clone())
+    }
 }
 
 pub(super) async fn inspect(
-    connection: &mut PgConnection,
-    triggers: &[Trigger],
+    server: &mut Server,
+    mapping: &Mapping,
     previous: Option<&Inspection>,
-) -> Result<Inspection, sqlx::Error> {
-    if previous.is_none() {
-        // The planner overestimates recursive queries, and would compile this one for each check.
-        let settings = "SET jit = off; SET search_path = pg_catalog";
-        sqlx::raw_sql(settings).execute(&mut *connection).await?;
-    }
-    let mut inspection = Inspection::default();
-    let query = format!("WITH mapped AS ({}) {TRIGGERS} ORDER BY 1", script::tables(triggers));
-    for row in sqlx::query(AssertSqlSafe(query)).fetch_all(&mut *connection).await? {
-        let text = |column: &str| row.try_get::<Option<String>, _>(column);
-        let name: String = row.try_get("trigger_name")?;
-        let Some(trigger) = triggers.iter().find(|it| it.name == name) else { continue };
+) -> Result<Inspection, Fault> {
+    let query = TRIGGERS.replace("FIRES_FOR_ALL_ROWS", FIRES_FOR_ALL_ROWS);
+    let query =
+        format!("{SETTINGS} WITH mapped AS ({}) {query}", script::tables(&mapping.triggers));
+    let mut rows = server.query(&query).await?;
+    let tables = mapping.triggers.iter().map(|trigger| {
+        let name = &trigger.name;
+        let row = rows.iter_mut().find(|row| row.first() == Some(&Some(name.clone())));
+        let [_, problem, installed, missing, disabled, state, version] =
+            columns(row.map(std::mem::take).unwrap_or_default());
         // Editors and migration tools change line ends and indentation.
         let (installed, body) =
-            (text("prosrc")?.unwrap_or_default(), script::function_body(trigger));
+            (installed.unwrap_or_default(), function::body(trigger, mapping.mode));
         let is_intact = installed.split_whitespace().eq(body.split_whitespace());
-        let fault = match (text("missing")?, text("disabled")?) {
+        let fault = match (missing, disabled) {
             (Some(table), _) => Some(format!("the table {table} lacks the trigger {name}")),
             (_, Some(table)) => Some(format!(
                 "the trigger {name} on {table} is disabled, or was enabled without ALWAYS"
             )),
             _ => (!is_intact).then(|| format!("the function of the trigger {name} was changed")),
         };
-        inspection
-            .problems
-            .extend(text("problem")?.or_else(|| Some(format!("{}; {REINSTALL}", fault?))));
-        inspection.versions.insert(name, row.try_get("version")?);
-    }
-    if inspection.problems.is_empty() {
-        match settled_skips(connection, previous.and_then(|it| it.skips.as_ref())).await? {
-            Ok(skips) => inspection.skips = Some(skips),
-            Err(problem) => inspection.problems.push(problem),
+        TableState {
+            problem: problem.or_else(|| Some(format!("{}; {REINSTALL}", fault?))),
+            version: version.unwrap_or_default(),
+            state: (name.clone(), state.unwrap_or_default()),
+        }
+    });
+    let mut inspection = Inspection { tables: tables.collect(), unverified: None, skips: None };
+    let previous = previous.and_then(|it| it.skips.as_ref());
+    match settled_skips(server, mapping.mode, previous).await? {
+        Ok(skips) => inspection.skips = Some(skips),
+        // If the script has not run at all, a table's problem says so more clearly.
+        Err(problem) => {
+            let first = inspection.problems().next();
+            inspection.unverified = first.or(Some(problem));
         }
     }
     Ok(inspection)
 }
 
-/// Returns the state of the skip counter, or why changes have gone or may go without notifications.
+/// Returns the state of the skip counter, or why changes have gone or may go unreported.
 async fn settled_skips(
-    connection: &mut PgConnection,
+    server: &mut Server,
+    mode: Mode,
     previous: Option<&String>,
-) -> Result<Result<String, String>, sqlx::Error> {
-    let (usage, skips): (f64, Option<String>) =
-        sqlx::query_as(QUEUE).fetch_one(&mut *connection).await?;
+) -> Result<Result<String, String>, Fault> {
+    let [usage, skips] = server.row(&format!("{SETTINGS} {QUEUE}")).await?;
     let Some(skips) = skips else {
         return Ok(Err(format!(
             "not every role can use the sequence weft_source.skipped and \
              pg_try_advisory_xact_lock_shared; grant the latter, or {REINSTALL}"
         )));
     };
-    if usage >= QUEUE_USAGE_MAX {
+    if mode == Mode::Notify && parse::<f64>(usage)? >= QUEUE_USAGE_MAX {
         return Ok(Err(QUEUE_PROBLEM.to_owned()));
     } else if previous.is_some_and(|previous| *previous != skips) {
         return Ok(Err(SKIPPED.to_owned()));
@@ -145,58 +171,18 @@ async fn settled_skips(
         // Reading `pg_locks` briefly blocks the lock manager, so it is not done routinely.
         return Ok(Ok(skips));
     }
-    let query =
-        sqlx::query_scalar(SKIPPING).bind(i64::from(SKIP_LOCK.0)).bind(i64::from(SKIP_LOCK.1));
-    let holder: Option<String> = query.fetch_optional(connection).await?;
+    // A prepared transaction has no process.
+    let (class, object) = SKIP_LOCK;
+    let query = format!(
+        "{SETTINGS} SELECT coalesce('process ' || pid, 'PREPARE TRANSACTION') FROM pg_locks
+        WHERE locktype = 'advisory' AND classid = {class} AND objid = {object} AND objsubid = 2
+            AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+        ORDER BY pid LIMIT 1"
+    );
+    let [holder] = server.row(&query).await?;
     Ok(holder.map_or(Ok(skips), |holder| {
         Err(format!(
             "an open transaction ({holder}) has written rows without notifying; wait for it, or end it"
         ))
     }))
-}
-
-/// Returns the risks and costs for the database's writers, and likely mistakes.
-pub(super) async fn warnings(
-    connection: &mut PgConnection,
-    triggers: &[Trigger],
-) -> Result<Vec<String>, sqlx::Error> {
-    let query = sqlx::query_scalar("SELECT current_setting('max_prepared_transactions') <> '0'");
-    let has_two_phase: bool = query.fetch_one(&mut *connection).await?;
-    let mut warnings = Vec::from_iter(has_two_phase.then(|| TWO_PHASE_WARNING.to_owned()));
-
-    let revoked: Vec<String> = sqlx::query_scalar(REVOKED).fetch_all(&mut *connection).await?;
-    warnings.extend(revoked.iter().map(|function| {
-        format!(
-            "a writer that may not call {function} flushes the caches; run GRANT EXECUTE ON \
-             FUNCTION {function} TO PUBLIC"
-        )
-    }));
-
-    let names = Vec::from_iter(triggers.iter().map(|trigger| &*trigger.name));
-    let unused: Vec<(String, String)> =
-        sqlx::query_as(UNUSED).bind(names).fetch_all(&mut *connection).await?;
-    warnings.extend(unused.iter().map(|(name, table)| {
-        format!(
-            "a trigger on {table} belongs to another configuration; if no agent has that one, run \
-             DROP FUNCTION weft_source.{} CASCADE",
-            identifier(name)
-        )
-    }));
-
-    for trigger in triggers.iter().filter(|trigger| trigger.constants().next().is_some()) {
-        let query = sqlx::query_scalar(
-            "SELECT attname::text FROM pg_attribute JOIN pg_trigger ON tgrelid = attrelid \
-             WHERE tgname = $1 AND attname = ANY ($2) GROUP BY 1",
-        );
-        let query = query.bind(&trigger.name).bind(Vec::from_iter(trigger.constants()));
-        let columns: Vec<String> = query.fetch_all(&mut *connection).await?;
-        warnings.extend(columns.iter().map(|column| {
-            format!(
-                "the template {column:?} of {} is constant text; write {{{column}}} for the \
-                 column's value",
-                trigger.table
-            )
-        }));
-    }
-    Ok(warnings)
 }

@@ -1,41 +1,52 @@
-//! The connections of a source's follower.
+//! The connections of a source's follower, and what both modes do with them.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
-use sqlx::postgres::{PgConnectOptions, PgListener};
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
+use tokio::time::Instant;
 
-use super::catalog::{self, Inspection, QUEUE_PROBLEM};
-use super::name::literal;
-use super::{Source, Verdict};
-use crate::follow::ChannelName;
-use crate::follow::feed::{Check, Control, Fault, FaultKind, Feed, Listener, Message};
-use crate::follow::postgres::{expect_server, identify, next_notification, open_listener};
+use super::catalog::{self, Inspection};
+use super::client::Purpose;
+use super::log::{self, Messages, Slot};
+use super::notify::{self, Notifications, Notifier};
+use super::server::{Server, parse};
+use super::standbys::Standbys;
+use super::{Mode, Source, warnings};
+use crate::follow::feed::{ChangeKind, Check, Control, Fault, Feed, Listener, Message};
+use crate::follow::health::INVALIDATE_INTERVAL;
+use crate::follow::publish::Report;
+use crate::follow::{POSTGRES_IDENTITY, random_id};
 
-/// The used share of the notification queue at which followers stop adding to it.
-const QUEUE_USAGE_MAX: f64 = 0.4;
-const _: () = assert!(QUEUE_USAGE_MAX > super::script::QUEUE_USAGE_MAX);
-
-/// The first makes the server disconnect a frozen listener, which would keep the queue from
-/// draining. The second is needed because a listener is always idle.
-const LISTENER_SETTINGS: &str = "SET tcp_user_timeout = '30s'; SET idle_session_timeout = 0";
-const SERVER_VERSION_MIN: u32 = 14;
+/// How far a slot's reader may be behind before it flushes.
+const SLOT_LAG_MAX: Duration = Duration::from_secs(5);
+/// How far a standby may be behind before it is reported.
+const STANDBY_LAG_MAX: Duration = Duration::from_secs(10);
+/// Checks are at least a second apart, so this many cover both.
+const POSITIONS_MAX: usize = 12;
 
 #[derive(Clone)]
 pub(super) struct Rows {
-    source: Arc<Source>,
-    heartbeats: String,
+    pub(super) source: Arc<Source>,
+    pub(super) heartbeats: String,
+    pub(super) report: Arc<Report>,
+    pub(super) standbys: Arc<Standbys>,
+    pub(super) id: u64,
 }
 
 impl Rows {
     pub(super) fn new(source: &Source, heartbeats: String) -> Self {
-        Self { source: Arc::new(source.clone()), heartbeats }
+        Self {
+            source: Arc::new(source.clone()),
+            heartbeats,
+            report: Arc::default(),
+            standbys: Arc::new(Standbys::new(&source.standbys)),
+            id: random_id(),
+        }
     }
 
-    async fn options(&self) -> Result<PgConnectOptions, Fault> {
-        let source = Arc::clone(&self.source);
-        let options = tokio::task::spawn_blocking(move || source.address.options()).await;
-        options.map_err(Fault::connection)?.map_err(Fault::connection)
+    pub(super) async fn open(&self, purpose: Purpose) -> Result<Server, Fault> {
+        Server::connect(&self.source.address, purpose, self.id).await
     }
 }
 
@@ -47,98 +58,177 @@ impl Feed for Rows {
         self.source.name().to_owned()
     }
 
-    async fn connect(&self) -> Result<Sender, Fault> {
-        let mut connection = PgConnection::connect_with(&self.options().await?).await?;
-        if connection.server_version_num().is_some_and(|it| it / 10_000 < SERVER_VERSION_MIN) {
-            let problem =
-                format!("the server is too old; use PostgreSQL {SERVER_VERSION_MIN} or later");
-            return Err(Fault::new(FaultKind::Unverified, problem));
-        }
-        let server = identify(&mut connection).await?;
-        Ok(Sender { connection, server, feed: self.clone(), previous: None })
+    fn connect_timeout(&self) -> Duration {
+        self.source.address.timeout()
     }
 
-    async fn subscribe(&self, _: &mut Sender) -> Result<Receiver, Fault> {
-        let mut listener = open_listener(self.options().await?).await?;
-        sqlx::raw_sql(LISTENER_SETTINGS).execute(&mut listener).await?;
-        let mut channels = Vec::from_iter(self.source.mapping.triggers.iter().map(|it| &*it.name));
-        channels.push(&self.heartbeats);
-        listener.listen_all(channels).await?;
-        Ok(Receiver { listener, feed: self.clone() })
+    fn subscribe_timeout(&self) -> Duration {
+        match self.source.mapping.mode {
+            Mode::Notify => self.connect_timeout(),
+            Mode::Log => log::SUBSCRIBE_TIMEOUT,
+        }
     }
+
+    async fn connect(&self) -> Result<Sender, Fault> {
+        let mut server = self.open(Purpose::Primary).await?;
+        Ok(Sender {
+            identity: server.value(&format!("SELECT {POSTGRES_IDENTITY}")).await?,
+            server,
+            feed: self.clone(),
+            subscription: None,
+            previous: None,
+            positions: VecDeque::new(),
+            flushed: None,
+        })
+    }
+
+    async fn subscribe(&self, control: &mut Sender) -> Result<Receiver, Fault> {
+        control.server.expect_no_abandoned_statement().await?;
+        let (subscription, receiver) = if self.source.mapping.mode == Mode::Log {
+            let (slot, messages) = log::subscribe(self, &mut control.server).await?;
+            (Subscription::Log(slot), Receiver::Log(Box::new(messages)))
+        } else {
+            let (notifier, notifications) = notify::subscribe(self).await?;
+            (Subscription::Notify(notifier), Receiver::Notify(Box::new(notifications)))
+        };
+        control.subscription = Some(subscription);
+        Ok(receiver)
+    }
+}
+
+enum Subscription {
+    Notify(Notifier),
+    Log(Slot),
 }
 
 pub(super) struct Sender {
-    connection: PgConnection,
-    server: String,
+    pub(super) server: Server,
+    identity: String,
     feed: Rows,
+    subscription: Option<Subscription>,
     previous: Option<Inspection>,
+    /// The end of the server's flushed log at the latest checks, newest first.
+    positions: VecDeque<(Instant, u64)>,
+    /// When the tables that have a problem were last flushed.
+    flushed: Option<Instant>,
 }
 
 impl Sender {
-    pub(super) async fn verdict(&mut self) -> Result<Verdict, Fault> {
-        let triggers = &self.feed.source.mapping.triggers;
-        let problems = catalog::inspect(&mut self.connection, triggers, None).await?.problems;
-        Ok(Verdict { problems, warnings: catalog::warnings(&mut self.connection, triggers).await? })
+    /// Fails if the server has changed, and records its position.
+    async fn observe(&mut self) -> Result<(), Fault> {
+        let query = format!("SELECT {POSTGRES_IDENTITY}, pg_current_wal_flush_lsn() - '0/0'");
+        // A hardened server may not let this role call the function.
+        let is_needed = self.feed.source.mapping.mode == Mode::Log || !self.replayed().is_empty();
+        let query = if is_needed { query } else { format!("SELECT {POSTGRES_IDENTITY}, 0") };
+        let [identity, position] = self.server.row(&query).await?;
+        if identity.as_ref() != Some(&self.identity) {
+            return Err(Fault::connection("the server or its read-only mode has changed"));
+        }
+        self.positions.push_front((Instant::now(), parse(position)?));
+        self.positions.truncate(POSITIONS_MAX);
+        Ok(())
+    }
+
+    /// Returns a position that the server's log had reached `duration` ago.
+    fn position_before(&self, duration: Duration) -> u64 {
+        let earlier = self.positions.iter().find(|(time, _)| time.elapsed() >= duration);
+        earlier.map_or(0, |(_, position)| *position)
     }
 }
 
 impl Control for Sender {
+    const IDENTIFIES_SERVER: bool = true;
+
     fn server(&self) -> &str {
-        &self.server
+        &self.identity
     }
 
     fn state(&self) -> u64 {
-        let parts = self.previous.iter().flat_map(|it| it.versions.values().chain(&it.skips));
-        parts.fold(ChannelName::EMPTY, ChannelName::with).hash
+        self.previous.as_ref().map_or(0, Inspection::state)
     }
 
     async fn send(&mut self, text: &str) -> Result<(), Fault> {
-        notify(&mut self.connection, &self.feed.heartbeats, text).await
+        let Self { server, feed: Rows { heartbeats, .. }, .. } = self;
+        match &self.subscription {
+            Some(Subscription::Notify(notifier)) => notifier.send(server, heartbeats, text).await,
+            _ => log::send(server, heartbeats, text).await,
+        }
     }
 
     async fn check(&mut self) -> Result<Check, Fault> {
-        let Self { connection, previous, feed, .. } = self;
-        expect_server(connection, &self.server).await?;
-        let triggers = &feed.source.mapping.triggers;
-        let inspection = catalog::inspect(connection, triggers, previous.as_ref()).await?;
-        for (channel, version) in &inspection.versions {
-            if previous.as_ref().is_some_and(|it| it.versions.get(channel) != Some(version)) {
-                // As a notification, the flush is buffered for a takeover like any other change.
-                notify(connection, channel, "").await?;
+        self.observe().await?;
+        let lag = match &self.subscription {
+            Some(Subscription::Log(slot)) => {
+                let position = self.position_before(SLOT_LAG_MAX);
+                slot.check(&mut self.server, position).await?
+            }
+            _ => None,
+        };
+        let mapping = &self.feed.source.mapping;
+        if self.previous.is_none() {
+            for warning in warnings::collations(&mut self.server, mapping).await? {
+                tracing::warn!(source = self.feed.source.name(), "{warning}");
             }
         }
-        let unverified = previous.insert(inspection).problems.first().cloned();
-        Ok(Check { unverified, was_replaced: false })
+        let inspection =
+            catalog::inspect(&mut self.server, mapping, self.previous.as_ref()).await?;
+        let is_due = self.flushed.is_none_or(|time| time.elapsed() >= INVALIDATE_INTERVAL);
+        let has_rewound = self.feed.standbys.take_rewound();
+        let mut check = Check { unverified: inspection.unverified.clone(), ..Check::default() };
+        for (index, (trigger, table)) in mapping.triggers.iter().zip(&inspection.tables).enumerate()
+        {
+            if self.previous.as_ref().is_some_and(|it| it.tables[index].version != table.version) {
+                check.changes.extend(trigger.flushes(ChangeKind::All));
+            } else if has_rewound || is_due && (lag.is_some() || table.problem.is_some()) {
+                check.changes.extend(trigger.flushes(ChangeKind::Missed));
+                self.flushed = Some(Instant::now());
+            }
+        }
+        let standbys = self.feed.standbys.problems(self.position_before(STANDBY_LAG_MAX));
+        let problems = lag.map(str::to_owned).into_iter().chain(inspection.problems());
+        self.report(problems.chain(standbys).collect());
+        self.previous = Some(inspection);
+        Ok(check)
+    }
+
+    async fn position(&mut self) -> Result<u64, Fault> {
+        // `pg_current_wal_lsn` can precede an asynchronous commit.
+        let position = self.server.value("SELECT pg_current_wal_insert_lsn() - '0/0'").await?;
+        self.feed.standbys.wait_for(position);
+        Ok(position)
+    }
+
+    fn replayed(&self) -> Vec<u64> {
+        self.feed.standbys.replayed()
     }
 }
 
-async fn notify(connection: &mut PgConnection, channel: &str, text: &str) -> Result<(), Fault> {
-    // A prepared statement would stay on a connection that a pooler then gives to the application.
-    let query = format!(
-        "SELECT pg_notify({}, {}) WHERE pg_notification_queue_usage() < {QUEUE_USAGE_MAX}",
-        literal(channel),
-        literal(text)
-    );
-    if sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(connection).await?.is_empty() {
-        return Err(Fault::new(FaultKind::Unverified, QUEUE_PROBLEM));
+impl Sender {
+    /// Logs the problems that have begun or ended, and keeps them for the health check.
+    fn report(&self, problems: Vec<String>) {
+        let source = self.feed.source.name();
+        let previous =
+            std::mem::replace(&mut self.feed.report.activity().problems, problems.clone());
+        let (previous, current) = (BTreeSet::from_iter(previous), BTreeSet::from_iter(problems));
+        for why in current.difference(&previous) {
+            tracing::warn!(source, why, "the source may miss changes");
+        }
+        if current.is_empty() && !previous.is_empty() {
+            tracing::info!(source, "the source's problems have ended");
+        }
     }
-    Ok(())
 }
 
-pub(super) struct Receiver {
-    listener: PgListener,
-    feed: Rows,
+pub(super) enum Receiver {
+    Notify(Box<Notifications>),
+    Log(Box<Messages>),
 }
 
 impl Listener for Receiver {
     async fn receive(&mut self) -> Result<Message, Fault> {
-        let notification = next_notification(&mut self.listener).await?;
-        let (channel, payload) = (notification.channel(), notification.payload());
-        Ok(if channel == self.feed.heartbeats {
-            Message::Heartbeat(payload.to_owned())
-        } else {
-            Message::Changes(self.feed.source.mapping.changes(channel, payload))
-        })
+        match self {
+            Self::Notify(notifications) => notifications.receive().await,
+            Self::Log(messages) => messages.receive().await,
+        }
     }
 }

@@ -1,21 +1,23 @@
 //! The triggers that a configuration needs, and the meaning of their notifications.
 //!
-//! A trigger sends a JSON array of its columns for the old row, and another for the new row. Any
-//! other payload means that every row may have changed.
+//! A trigger notifies with a JSON array of its columns for the old row, and another for the new row.
+//! In log mode it writes one array with the operation and both rows. Any other payload means that
+//! every row may have changed.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 use weft::text::excerpt;
 
-use super::InvalidSource;
 use super::name::TableName;
 use super::template::Template;
+use super::{InvalidSource, Mode};
 use crate::follow::ChannelName;
 use crate::follow::feed::{Change, ChangeKind};
 
-/// The version of the trigger function and its payload. It is part of each trigger's name.
-const FORMAT_VERSION: &str = "1";
+/// The versions of the trigger function and its payload. They are part of each trigger's name.
+const NOTIFY_FORMAT: &str = "1";
+const LOG_FORMAT: &str = "log 1";
 /// The keys and tags of one table, and separately the fields in them. This bounds the work per row.
 const TEMPLATES_MAX: usize = 64;
 
@@ -83,8 +85,8 @@ impl Table {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Trigger {
-    /// Also names its function and channel. It depends on the table and the columns, so that the
-    /// triggers of two configurations can exist side by side.
+    /// Also names its function and channel. It depends on the mode, the table and the columns, so
+    /// that the triggers of two configurations can exist side by side.
     pub(super) name: String,
     pub(super) table: TableName,
     pub(super) columns: Vec<String>,
@@ -98,17 +100,36 @@ impl Trigger {
         let templates = self.templates.iter().map(|(.., template)| template);
         templates.filter(|it| it.columns().next().is_none()).map(|it| it.text.as_str())
     }
+
+    /// Returns a flush of each of the table's targets.
+    pub(super) fn flushes(&self, kind: ChangeKind) -> Vec<Change> {
+        self.templates
+            .iter()
+            .map(|&(target, ..)| Change { target, kind, text: Vec::new() })
+            .collect()
+    }
+
+    fn render(&self, row: &[Value], changes: &mut Vec<Change>) -> Option<()> {
+        for &(target, kind, ref template) in &self.templates {
+            let value = |name: &str| row.get(self.columns.iter().position(|it| it == name)?);
+            let texts = template.render(value)?.into_iter();
+            changes.extend(texts.map(|text| Change { target, kind, text: text.into() }));
+        }
+        Some(())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mapping {
     pub(super) tables: Vec<Table>,
+    pub(super) mode: Mode,
     /// One for each distinct table.
     pub(super) triggers: Vec<Trigger>,
 }
 
 impl Mapping {
-    pub(super) fn new(tables: Vec<Table>) -> Self {
+    pub(super) fn new(tables: Vec<Table>, mode: Mode) -> Self {
+        let format = if mode == Mode::Log { LOG_FORMAT } else { NOTIFY_FORMAT };
         let mut triggers: Vec<Trigger> = Vec::new();
         for Table { name: table, .. } in &tables {
             if triggers.iter().any(|trigger| trigger.table == *table) {
@@ -120,12 +141,11 @@ impl Mapping {
                 Vec::from_iter(own.map(|(at, (_, (kind, it)))| (at, *kind, it.clone())));
             let columns = BTreeSet::from_iter(templates.iter().flat_map(|(.., it)| it.columns()));
             let columns = Vec::from_iter(columns.into_iter().cloned());
-            let name =
-                ChannelName::EMPTY.with(FORMAT_VERSION).with(&table.schema).with(&table.name);
+            let name = ChannelName::EMPTY.with(format).with(&table.schema).with(&table.name);
             let name = format!("weft_{:016x}", columns.iter().fold(name, ChannelName::with).hash);
             triggers.push(Trigger { name, table: table.clone(), columns, templates });
         }
-        Self { tables, triggers }
+        Self { tables, mode, triggers }
     }
 
     /// Returns the namespace of each template, in the order of the configuration.
@@ -133,29 +153,27 @@ impl Mapping {
         self.tables.iter().flat_map(|it| it.templates.iter().map(|_| &*it.namespace)).collect()
     }
 
-    /// Returns the changes that a notification stands for.
-    pub(super) fn changes(&self, channel: &str, payload: &str) -> Vec<Change> {
-        let trigger = self.triggers.iter().find(|trigger| trigger.name == channel);
-        let Some(Trigger { columns, templates, .. }) = trigger else { return Vec::new() };
-        let of_row = || {
-            let row: Vec<Value> = serde_json::from_str(payload).ok()?;
+    /// Returns the changes that a notification or a message in the log stands for.
+    pub(super) fn changes(&self, channel: &str, payload: &[u8]) -> Vec<Change> {
+        let Some(trigger) = self.triggers.iter().find(|trigger| trigger.name == channel) else {
+            return Vec::new();
+        };
+        let of_rows = || {
+            let values: Vec<Value> = serde_json::from_slice(payload).ok()?;
             let mut changes = Vec::new();
-            for &(target, kind, ref template) in templates {
-                let texts =
-                    template.render(|name| row.get(columns.iter().position(|it| it == name)?))?;
-                changes.extend(texts.into_iter().map(|it| Change {
-                    target,
-                    kind,
-                    text: it.into(),
-                }));
+            if self.mode == Mode::Notify {
+                return trigger.render(&values, &mut changes).map(|()| changes);
+            }
+            let (operation, rows) = values.split_first()?;
+            let (old, new) = rows.split_at_checked(trigger.columns.len())?;
+            if operation != "INSERT" {
+                trigger.render(old, &mut changes)?;
+            }
+            if operation == "INSERT" || operation != "DELETE" && old != new {
+                trigger.render(new, &mut changes)?;
             }
             Some(changes)
         };
-        let flush = |&(target, ..): &(usize, _, _)| Change {
-            target,
-            kind: ChangeKind::All,
-            text: Vec::new(),
-        };
-        of_row().unwrap_or_else(|| templates.iter().map(flush).collect())
+        of_rows().unwrap_or_else(|| trigger.flushes(ChangeKind::All))
     }
 }

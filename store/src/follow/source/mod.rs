@@ -5,41 +5,62 @@
 //! | `name` | Parses and quotes SQL names |
 //! | `template` | Turns a row into the texts of a key or tag |
 //! | `mapping` | The triggers that a configuration needs, and the meaning of their notifications |
-//! | `address` | The URL and its password |
-//! | `script` | The SQL that installs the triggers |
+//! | `client` | The URL, and connections to it |
+//! | `server` | Runs a follower's statements without letting them pile up |
+//! | `function`, `script` | The triggers, and the SQL that installs them |
 //! | `catalog` | Verifies the triggers, and detects the changes that fire none |
-//! | `feed` | The follower's connections |
+//! | `warnings` | Finds risks and likely mistakes |
+//! | `notify`, `log` | The feed of each mode |
+//! | `standbys` | Reads how far the standbys have replayed |
+//! | `feed` | The follower's connections, and what both modes share |
 
-mod address;
 mod catalog;
 mod client;
 mod feed;
+mod function;
+pub(super) mod log;
 mod mapping;
 mod name;
+mod notify;
 mod script;
+mod server;
+mod standbys;
 mod template;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use tokio::time::timeout;
 use weft::inspect::{RoleSummary, Summary};
 use weft::status::{code, sources};
 use weft::{Finding, Mesh, MeshBuilder, Severity};
 
-use self::address::Address;
-use self::feed::Rows;
+use self::client::Address;
+use self::feed::{Rows, Sender};
 use self::mapping::Mapping;
 pub use self::mapping::Table;
-pub use self::script::DROP_SCRIPT;
-use super::feed::{
-    CONNECT_TIMEOUT, Control as _, Fault, FaultKind, Feed as _, Listener as _, Message, step,
-};
+pub use self::script::drop_script;
+use super::election::STANDBYS_MAX;
+use super::feed::{Control as _, Fault, FaultKind, Feed as _, Listener as _, Message, step};
 use super::publish::{Activity, Publisher, Report};
-use super::session::COMMAND_TIMEOUT;
+use super::session::{COMMAND_TIMEOUT, SUBSCRIPTION_WAITS};
 use super::{ChannelName, random_id, run};
+
+/// Removes the triggers of every configuration, but blocks their tables while it waits for one.
+#[deprecated(since = "0.1.3", note = "use `drop_script`")]
+pub const DROP_SCRIPT: &str = "\
+-- Removes all of Weft's triggers from this database, with their functions.
+DROP SCHEMA IF EXISTS weft_source CASCADE;
+";
+
+/// How long [`Source::check`] lets a new slot wait for open transactions.
+const CHECK_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The findings of one source, which must fit in the peer's summary. The log has all problems.
+const FINDINGS_MAX: usize = 3;
 
 /// The figure in a follower's role that tells its server from others: the time at which it started.
 pub const SERVER_FIGURE: &str = "server_started_us";
@@ -86,15 +107,15 @@ impl Source {
     pub fn new(url: &str, tables: Vec<Table>) -> Result<Self, InvalidSource> {
         Ok(Self {
             address: Address::parse(url).map_err(InvalidSource)?,
-            mapping: Mapping::new(tables),
+            mapping: Mapping::new(tables, Mode::Notify),
             standbys: Vec::new(),
         })
     }
 
     /// Selects how the triggers report changes.
     #[must_use]
-    pub fn mode(self, _mode: Mode) -> Self {
-        self
+    pub fn mode(self, mode: Mode) -> Self {
+        Self { mapping: Mapping::new(self.mapping.tables, mode), ..self }
     }
 
     /// Adds a standby. Each invalidation is repeated when that server has replayed the change.
@@ -103,8 +124,16 @@ impl Source {
     ///
     /// Returns an error if the URL is invalid, or if there are too many standbys.
     pub fn standby(mut self, url: &str) -> Result<Self, InvalidSource> {
-        self.standbys.push(Address::parse(url).map_err(InvalidSource)?);
-        Ok(self)
+        let address = Address::parse(url).map_err(InvalidSource)?;
+        let problem = if address.host_count() > 1 {
+            "a standby's URL has several hosts; give each its own URL".to_owned()
+        } else if self.standbys.len() == STANDBYS_MAX {
+            format!("too many standbys: a source follows up to {STANDBYS_MAX}")
+        } else {
+            self.standbys.push(address);
+            return Ok(self);
+        };
+        Err(InvalidSource(problem))
     }
 
     /// Returns the host, port and database.
@@ -119,51 +148,79 @@ impl Source {
         self.mapping.targets()
     }
 
-    /// Reads the URL's `password_file`, if it has one.
+    /// Reads the `password_file` of each URL that has one.
     ///
     /// # Errors
     ///
     /// Returns an error if the file is unreadable, or does not contain one line.
     pub fn check_password_file(&self) -> Result<(), InvalidSource> {
-        self.address.options().map(drop).map_err(InvalidSource)
+        let mut addresses = [&self.address].into_iter().chain(&self.standbys);
+        addresses.try_for_each(Address::check_password_file).map_err(InvalidSource)
     }
 
     /// Returns the statement that installs the triggers.
     #[must_use]
     pub fn install_script(&self) -> String {
-        script::install(&self.mapping.triggers)
+        script::install(&self.mapping)
     }
 
     /// Connects as a follower does, and verifies the server.
     pub async fn check(&self) -> Verdict {
-        let feed = Rows::new(self, format!("weft:{:016x}", random_id()));
-        let verdict = async {
-            let mut control = step("connect", CONNECT_TIMEOUT, feed.connect()).await?;
-            let mut listener =
-                step("subscribe", CONNECT_TIMEOUT, feed.subscribe(&mut control)).await?;
-            let round_trip = async {
-                control.send("probe").await?;
-                while !matches!(listener.receive().await?, Message::Heartbeat(_)) {}
-                Ok(())
-            };
-            step("receive a test notification", COMMAND_TIMEOUT, round_trip).await?;
-            step("check the server", COMMAND_TIMEOUT, control.verdict()).await
-        };
-        let failed = |fault| Verdict { problems: vec![with_remedy(&fault)], ..Verdict::default() };
-        verdict.await.unwrap_or_else(failed)
+        let mut verdict = Verdict::default();
+        if let Err(fault) = self.verify(&mut verdict).await {
+            verdict.problems.push(with_remedy(&fault, primary_remedy(&fault)));
+        }
+        verdict
     }
 
     /// Publishes the database's changes, and reports on its own health, until the peer leaves.
     pub async fn follow(&self, mesh: &Mesh) {
-        let report = Arc::new(Report::default());
-        let (name, reported) = (self.name().to_owned(), Arc::clone(&report));
-        let _annotation = mesh.inspector().annotate(move |it| describe(&name, &reported, it));
-        // A follower must not rely on one with another mapping, so each has its own election.
+        // A follower must not rely on one with another mapping or other standbys, so each has its
+        // own election. The heartbeats of two modes never meet.
         let channel = ChannelName::new(mesh, "", b"source");
         let channel = self.mapping.tables.iter().fold(channel, |name, table| table.add_to(name));
-        let publisher = Publisher { mesh, targets: &self.mapping.targets(), report: &report };
-        run(Rows::new(self, channel.finish()), publisher, false).await;
+        let standbys = BTreeSet::from_iter(self.standbys.iter().map(|it| &it.name));
+        let feed = Rows::new(self, standbys.into_iter().fold(channel, ChannelName::with).finish());
+        let (name, report) = (self.name().to_owned(), Arc::clone(&feed.report));
+        let _annotation = mesh.inspector().annotate(move |it| describe(&name, &report, it));
+        let (_tasks, report) = (feed.standbys.watch(feed.id), Arc::clone(&feed.report));
+        run(feed, Publisher { mesh, targets: &self.mapping.targets(), report: &report }, false)
+            .await;
     }
+
+    async fn verify(&self, verdict: &mut Verdict) -> Result<(), Fault> {
+        let feed = Rows::new(self, format!("weft:{:016x}", random_id()));
+        let mut control = step("connect", feed.connect_timeout(), feed.connect()).await?;
+        if self.mapping.mode == Mode::Log {
+            let requirements = log::requirements(&mut control.server);
+            verdict.problems = step("check the server", COMMAND_TIMEOUT, requirements).await?;
+        }
+        if verdict.problems.is_empty() {
+            round_trip(&feed, &mut control).await?;
+        }
+        let inspection = catalog::inspect(&mut control.server, &self.mapping, None);
+        let inspection = step("check the server", COMMAND_TIMEOUT, inspection).await?;
+        let tables = Vec::from_iter(inspection.problems());
+        verdict.problems.extend(inspection.unverified.filter(|_| tables.is_empty()));
+        verdict.problems.extend(tables);
+        let warnings = warnings::all(&mut control.server, &self.mapping);
+        verdict.warnings = step("check the server", COMMAND_TIMEOUT, warnings).await?;
+        feed.standbys.verify(&mut control.server, verdict).await;
+        Ok(())
+    }
+}
+
+/// Subscribes, and waits until a heartbeat arrives.
+async fn round_trip(feed: &Rows, control: &mut Sender) -> Result<(), Fault> {
+    let subscribe = step("subscribe", feed.subscribe_timeout(), feed.subscribe(control));
+    let listener = timeout(feed.connect_timeout() + CHECK_WAIT_MAX, subscribe).await;
+    let mut listener = listener.map_err(|_| Fault::connection(SUBSCRIPTION_WAITS))??;
+    let round_trip = async {
+        control.send("probe").await?;
+        while matches!(listener.receive().await?, Message::Changes(_)) {}
+        Ok(())
+    };
+    step("receive a test notification", COMMAND_TIMEOUT, round_trip).await
 }
 
 /// Adds the tables of `sources` to a peer's metadata, so that the others miss them when it stops.
@@ -188,7 +245,7 @@ pub fn announce<'a>(
     })
 }
 
-/// Fuzz target: parses lines as a URL, a table, a template and a notification.
+/// Fuzz target: parses lines as a URL, a table, a template, a notification and the log.
 pub fn fuzz(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let mut lines = text.split('\n').cycle();
@@ -196,41 +253,45 @@ pub fn fuzz(bytes: &[u8]) {
     let _ = Address::parse(url);
     client::fuzz(bytes);
     if let Ok(table) = Table::new(table, "fuzz", &[template], &[]) {
-        let mapping = Mapping::new(vec![table]);
-        assert!(!script::install(&mapping.triggers).contains('\0'));
-        assert!(!mapping.changes(&mapping.triggers[0].name, payload).is_empty());
+        for mode in [Mode::Notify, Mode::Log] {
+            let mapping = Mapping::new(vec![table.clone()], mode);
+            assert!(!script::install(&mapping).contains('\0'));
+            assert!(!mapping.changes(&mapping.triggers[0].name, payload.as_bytes()).is_empty());
+        }
     }
+    log::fuzz(bytes);
 }
 
 fn describe(name: &str, report: &Report, summary: &mut Summary) {
-    let Activity { server, is_publisher, catch_ups, flushes } = report.activity().clone();
+    let Activity { server, is_publisher, catch_ups, flushes, problems } = report.activity().clone();
     let role = if is_publisher { "active" } else { "standby" };
     let mut figures = vec![("flushes_missed", catch_ups), ("flushes_table", flushes)];
     // The identity starts with seconds that have six decimals.
     let started = server.split(' ').next().and_then(|it| it.replace('.', "").parse().ok());
     figures.extend(started.map(|micros| (SERVER_FIGURE, micros)));
     summary.roles.push(RoleSummary::new(&format!("source {name}"), role, &figures));
-    summary.findings.extend(report.fault.borrow().as_ref().map(|fault| {
-        let warning = format!("source {name} may miss changes: {}", with_remedy(fault));
-        Finding::from_warning(code::SOURCE_FAILING, Severity::Warning, &warning)
-    }));
+    let fault = report.fault.borrow().as_ref().map(|it| with_remedy(it, primary_remedy(it)));
+    let others = problems.into_iter().filter(|problem| fault.as_ref() != Some(problem));
+    summary.findings.extend(fault.iter().cloned().chain(others).take(FINDINGS_MAX).map(
+        |problem| {
+            let warning = format!("source {name} may miss changes: {problem}");
+            Finding::from_warning(code::SOURCE_FAILING, Severity::Warning, &warning)
+        },
+    ));
 }
 
-fn with_remedy(Fault { kind, reason }: &Fault) -> String {
-    let remedy = match kind {
-        FaultKind::Unverified => return reason.clone(),
-        FaultKind::ServerDown => "start the server, or correct `url`",
-        FaultKind::Connection if reason.contains("certificate") => {
-            "set `sslrootcert` to the CA that signed the server's certificate, which must name the \
-             host and must not be a CA certificate itself"
-        }
-        FaultKind::Connection if reason.starts_with("cannot connect") => {
-            "check the server and the network, and the host, database and credentials in `url`"
-        }
-        FaultKind::Connection => {
-            "check that the server responds, and that `url` leads to the primary, directly or \
-             through a pooler in session mode (transaction mode drops notifications)"
-        }
-    };
-    format!("{reason}; {remedy}")
+/// Returns the fault's reason, followed by `remedy` unless it has one.
+fn with_remedy(Fault { reason, .. }: &Fault, remedy: &str) -> String {
+    if reason.contains("; ") { reason.clone() } else { format!("{reason}; {remedy}") }
+}
+
+fn primary_remedy(Fault { kind, reason }: &Fault) -> &'static str {
+    if *kind == FaultKind::ServerDown {
+        "start the server, or correct `url`"
+    } else if reason.starts_with("cannot connect") {
+        "check the server and the network, and the host, database and credentials in `url`"
+    } else {
+        "check that the server responds, and that `url` leads to the primary, directly or through \
+         a pooler in session mode (transaction mode drops notifications)"
+    }
 }

@@ -2,44 +2,49 @@
 //!
 //! The scripts contain no `%` or `:name`, which migration tools would take for parameters.
 
-use super::mapping::Trigger;
-use super::name::{dollar_quoted, identifier, literal};
-
-/// The statement that removes the triggers of every configuration from a database.
-pub const DROP_SCRIPT: &str = "\
--- Removes all of Weft's triggers from this database, with their functions.
-DROP SCHEMA IF EXISTS weft_source CASCADE;
-";
-
-/// The used share of the notification queue at which the triggers stop. Above a half, PostgreSQL
-/// warns every writer.
-pub(super) const QUEUE_USAGE_MAX: f64 = 0.1;
-/// The advisory lock that a transaction shares once it has skipped a notification: "weft" and 1.
-pub(super) const SKIP_LOCK: (u32, u32) = (0x7765_6674, 1);
+use super::mapping::{Mapping, Trigger};
+use super::name::{dollar_quoted, literal};
+use super::{Mode, function};
 
 pub(super) const TWO_PHASE_WARNING: &str = "two-phase commit is enabled, and PREPARE TRANSACTION \
-    fails after a write to a table with these triggers; map only tables that prepared transactions \
-    do not write";
+    fails after a write to a table with these triggers; use mode = \"log\", or map only tables that \
+    prepared transactions do not write";
 
-/// Returns the statement that checks the tables and installs their triggers.
-pub(super) fn install(triggers: &[Trigger]) -> String {
+/// The condition on `pg_trigger` for a row trigger after every `INSERT`, `UPDATE` and `DELETE`.
+pub(super) const FIRES_FOR_ALL_ROWS: &str = "tgtype = 29 AND tgqual IS NULL AND tgattr::text = ''";
+
+/// Returns the statement that checks the tables and installs the triggers that they lack.
+pub(super) fn install(Mapping { triggers, mode, .. }: &Mapping) -> String {
+    let (preparation, settings) = match mode {
+        Mode::Notify => (
+            format!(
+                "IF current_setting('max_prepared_transactions') <> '0' THEN
+    RAISE WARNING '{TWO_PHASE_WARNING}';"
+            ),
+            " SET search_path = pg_catalog, pg_temp",
+        ),
+        // Decoding needs a publication. One without tables cannot make a write fail.
+        Mode::Log => (
+            "IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'weft_source') THEN
+    CREATE PUBLICATION weft_source;"
+                .to_owned(),
+            "",
+        ),
+    };
     let functions = triggers.iter().map(|trigger| {
-        format!(
-            "  CREATE OR REPLACE FUNCTION weft_source.{}() RETURNS trigger
-  LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS {};\n",
-            trigger.name,
-            dollar_quoted("function", &function_body(trigger))
-        )
+        let body = dollar_quoted("function", &function::body(trigger, *mode));
+        format!("('{}', {body})", trigger.name)
     });
-    let (functions, tables) = (Vec::from_iter(functions).join("\n"), tables(triggers));
-    let block = format!(
+    let (functions, tables) = (Vec::from_iter(functions).join(",\n    "), tables(triggers));
+    let before = format!(
         "
-DECLARE
-  mapped record;
-  member record;
-BEGIN
-  IF current_setting('max_prepared_transactions') <> '0' THEN
-    RAISE WARNING '{TWO_PHASE_WARNING}';
+  SELECT array_agg(trigger_name), array_agg(root), array_agg(tree::text), min(problem)
+  INTO names, roots, trees, failure FROM ({tables}
+  ) mapped;
+  IF failure IS NOT NULL THEN
+    RAISE EXCEPTION USING MESSAGE = failure;
+  END IF;
+  {preparation}
   END IF;
   IF to_regnamespace('weft_source') IS NULL THEN
     CREATE SCHEMA weft_source;
@@ -53,93 +58,161 @@ BEGIN
   GRANT USAGE ON SCHEMA weft_source TO PUBLIC;
   GRANT USAGE, SELECT ON SEQUENCE weft_source.skipped TO PUBLIC;
 
-{functions}
-  FOR mapped IN{tables}
+  FOR step IN SELECT * FROM (VALUES
+    {functions}) functions (name, body)
+    WHERE NOT EXISTS (SELECT FROM pg_proc
+      WHERE oid = to_regproc(concat('weft_source.', name)) AND prosrc = body)
   LOOP
-    IF mapped.problem IS NOT NULL THEN
-      RAISE EXCEPTION USING MESSAGE = mapped.problem;
-    END IF;
-    FOR member IN
-      SELECT oid::regclass AS name, relispartition AND oid <> mapped.root AS has_clone
-      FROM pg_class WHERE oid = ANY (mapped.tree) ORDER BY has_clone
-    LOOP
-      IF NOT member.has_clone THEN
-        EXECUTE concat('CREATE OR REPLACE TRIGGER ', mapped.trigger_name,
-          ' AFTER INSERT OR UPDATE OR DELETE ON ', member.name,
-          ' FOR EACH ROW EXECUTE FUNCTION weft_source.', mapped.trigger_name, '()');
-      END IF;
-      EXECUTE concat('ALTER TABLE ', member.name, ' ENABLE ALWAYS TRIGGER ', mapped.trigger_name);
-    END LOOP;
+    EXECUTE concat('CREATE OR REPLACE FUNCTION weft_source.', step.name,
+      '() RETURNS trigger LANGUAGE plpgsql{settings} AS ', quote_literal(step.body));
   END LOOP;
-END
 "
     );
-    format!(
-        "-- Installs the triggers of Weft on PostgreSQL 14 or later. It is safe to run again.\nDO {};\n",
-        dollar_quoted("weft", &block)
-    )
+    // A partition gets a clone of its parent's trigger.
+    let work = format!(
+        "
+      SELECT name::text, c.oid, c.oid <> root, concat(
+        CASE WHEN c.oid = root OR NOT relispartition THEN concat('CREATE OR REPLACE TRIGGER ', name,
+          ' AFTER INSERT OR UPDATE OR DELETE ON ', c.oid::regclass,
+          ' FOR EACH ROW EXECUTE FUNCTION weft_source.', name, '(); ') END,
+        'ALTER TABLE ', c.oid::regclass, ' ENABLE ALWAYS TRIGGER ', name)
+      FROM unnest(names, roots, trees) mapped (name, root, tree)
+      JOIN pg_class c ON c.oid = ANY (tree::oid[])
+      WHERE cardinality(tree::oid[]) > (SELECT count(*) FROM pg_trigger
+        WHERE tgrelid = ANY (tree::oid[]) AND tgname = name AND tgenabled = 'A'
+          AND tgfoid = to_regproc(concat('weft_source.', name)) AND {FIRES_FOR_ALL_ROWS})"
+    );
+    Script {
+        title: "Installs the triggers of Weft on PostgreSQL 14 or later. It is safe to run again.",
+        variables: "\n  names name[];\n  roots oid[];\n  trees text[];\n  failure text;",
+        before: &before,
+        work: &work,
+        lock_mode: "SHARE ROW EXCLUSIVE",
+        after: "",
+    }
+    .render()
 }
 
-/// Returns the source of a trigger's function. Followers compare it with the installed one, so a
-/// change needs a new format version.
-///
-/// - `budget` is the space in the queue that this transaction may still use for this table: 1 MiB,
-///   or less in a small queue. The queue's usage does not count uncommitted notifications. A row's
-///   two entries take up to 88 bytes besides their payloads.
-/// - A transaction that cannot notify, for any reason, takes the lock and then advances the
-///   sequence. `catalog` reads them in the opposite order. If the sequence is unusable, `catalog`
-///   reports that instead.
-/// - After a column's type changes, the cached plan of an open session fails. `EXECUTE` has none.
-pub(super) fn function_body(Trigger { name, columns, .. }: &Trigger) -> String {
-    let array = |row| {
-        let fields = columns.iter().map(|column| format!("{row}.{}", identifier(column)));
-        format!("json_build_array({})::text", Vec::from_iter(fields).join(", "))
-    };
-    let (old, new, (class, object)) = (array("OLD"), array("NEW"), SKIP_LOCK);
-    let uncached = literal(&format!("SELECT {}, {}", array("($1)"), array("($2)")));
-    format!(
-        "
-  DECLARE
-    budget bigint := nullif(current_setting('weft_source.{name}', true), '')::bigint;
-    old_row text;
-    new_row text;
+/// Returns the statement that removes the triggers of every configuration from a database.
+#[must_use]
+pub fn drop_script() -> String {
+    Script {
+        title: "Removes all of Weft's triggers from this database, with their functions.",
+        variables: "",
+        before: "",
+        work: "
+      SELECT proname::text, tgrelid, tgparentid <> 0,
+        CASE WHEN row_number() OVER (PARTITION BY tgfoid) = 1
+          THEN concat('DROP FUNCTION ', tgfoid::regprocedure, ' CASCADE') END
+      FROM pg_proc p JOIN pg_trigger ON tgfoid = p.oid
+      WHERE pronamespace = to_regnamespace('weft_source')",
+        lock_mode: "ACCESS EXCLUSIVE",
+        after: "
+  DROP SCHEMA IF EXISTS weft_source CASCADE;
+  IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'weft_source') THEN
+    DROP PUBLICATION weft_source;
+  END IF;",
+    }
+    .render()
+}
+
+/// A statement that changes tables without making another session's statement fail.
+struct Script<'a> {
+    title: &'a str,
+    variables: &'a str,
+    before: &'a str,
+    /// A query for a trigger, a table to lock, whether it has a parent, and the SQL to run.
+    work: &'a str,
+    lock_mode: &'a str,
+    after: &'a str,
+}
+
+impl Script<'_> {
+    /// - Writers that use two tables in either order seldom leave both free, so the script commits
+    ///   after each table if it can. `COMMIT` always fails in an exception block, but with another
+    ///   message if it would fail outside too, as it does under `EXECUTE`.
+    /// - The first, weak lock blocks no reader or writer, and waits long enough for PostgreSQL to
+    ///   cancel an autovacuum.
+    /// - A session looks for a deadlock once, after `deadlock_timeout`, and aborts itself if there is
+    ///   one. An attempt is shorter than that, and does not start if a session is about to look.
+    /// - The owner of the schema may drop a trigger from a table that it may not lock.
+    fn render(&self) -> String {
+        let Self { title, variables, before, work, lock_mode, after } = self;
+        let block = format!(
+            "
+DECLARE{variables}
+  step record;
+  member regclass;
+  refusal text;
+  can_commit boolean;
+  attempt integer;
+  deadline timestamptz;
+  own_timeout text := current_setting('lock_timeout');
+  deadlock interval := current_setting('deadlock_timeout');
+BEGIN{before}
   BEGIN
-    IF budget <= 0 THEN
-      RETURN NULL;
-    END IF;
-    BEGIN
-      IF budget IS NOT NULL OR pg_notification_queue_usage() < {QUEUE_USAGE_MAX} THEN
-        BEGIN
-          old_row := {old};
-          new_row := {new};
-        EXCEPTION WHEN OTHERS THEN
-          BEGIN
-            EXECUTE {uncached}
-            INTO old_row, new_row USING OLD, NEW;
-          EXCEPTION WHEN OTHERS THEN NULL;
-          END;
-        END;
-        budget := least(budget, 1048576, 8 * current_setting('max_notify_queue_pages', true)::bigint)
-          - 88 - octet_length(old_row) - octet_length(new_row);
-        IF budget > 0 AND greatest(octet_length(old_row), octet_length(new_row)) < 8000 THEN
-          PERFORM pg_notify('{name}', CASE TG_OP WHEN 'INSERT' THEN new_row ELSE old_row END),
-            pg_notify('{name}', CASE TG_OP WHEN 'DELETE' THEN old_row ELSE new_row END),
-            set_config('weft_source.{name}', budget::text, true);
-        ELSE
-          PERFORM pg_notify('{name}', ''), set_config('weft_source.{name}', '0', true);
+    EXECUTE 'DO ''BEGIN COMMIT; END''';
+  EXCEPTION WHEN invalid_transaction_termination THEN refusal := SQLERRM;
+  END;
+  BEGIN
+    COMMIT;
+  EXCEPTION WHEN invalid_transaction_termination THEN can_commit := SQLERRM <> refusal;
+  END;
+  FOR step IN
+    SELECT array_agg(relation::regclass ORDER BY name, is_child) AS members,
+      string_agg(command, '; ' ORDER BY name, is_child) AS commands
+    FROM ({work}
+    ) work (name, relation, is_child, command)
+    GROUP BY CASE WHEN can_commit THEN name END
+  LOOP
+    attempt := 0;
+    LOOP
+      attempt := attempt + 1;
+      BEGIN
+        deadline := clock_timestamp() + deadlock + interval '1 s';
+        FOR pass IN 1..2 LOOP
+          FOREACH member IN ARRAY step.members LOOP
+            PERFORM set_config('lock_timeout',
+              greatest(1, extract(epoch FROM deadline - clock_timestamp()) * 1000)::int::text, true);
+            BEGIN
+              EXECUTE concat('LOCK TABLE ONLY ', member, ' IN ',
+                CASE pass WHEN 1 THEN 'SHARE UPDATE EXCLUSIVE' ELSE '{lock_mode}' END, ' MODE');
+            EXCEPTION WHEN insufficient_privilege THEN NULL;
+            END;
+          END LOOP;
+          EXIT WHEN pass = 2;
+          -- Each attempt blocks the tables for 100 ms, or for up to 500 ms after many failures.
+          deadline := clock_timestamp() + least(interval '10 ms' * greatest(10, attempt - 10),
+            interval '500 ms', deadlock / 2, nullif(own_timeout, '0')::interval / 2);
+          IF EXISTS (SELECT FROM pg_locks WHERE waitstart + deadlock
+            BETWEEN clock_timestamp() - deadlock / 10 AND deadline + deadlock / 10)
+          THEN
+            RAISE lock_not_available;
+          END IF;
+        END LOOP;
+        EXECUTE step.commands;
+        EXIT;
+      EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+        IF clock_timestamp() > statement_timestamp() + interval '10 min' THEN
+          RAISE EXCEPTION USING MESSAGE = concat('cannot lock ', member, ' for a moment; end its ',
+            'long transactions (see xact_start in pg_stat_activity), and run this script again, ',
+            'outside a transaction');
+        ELSIF attempt = 20 THEN
+          RAISE NOTICE USING MESSAGE = concat('waiting for the transactions that use ', member);
         END IF;
-        RETURN NULL;
-      END IF;
-    EXCEPTION WHEN OTHERS THEN NULL;
-    END;
-    BEGIN
-      PERFORM pg_try_advisory_xact_lock_shared({class}, {object}), nextval('weft_source.skipped');
-    EXCEPTION WHEN OTHERS THEN NULL;
-    END;
-    RETURN NULL;
-  END
-  "
-    )
+      END;
+      PERFORM pg_sleep(least(attempt * 0.02, 2) * (0.5 + random()));
+    END LOOP;
+    PERFORM set_config('lock_timeout', own_timeout, true);
+    IF can_commit THEN
+      COMMIT;
+    END IF;
+  END LOOP;{after}
+END
+"
+        );
+        format!("-- {title}\nDO {};\n", dollar_quoted("weft", &block))
+    }
 }
 
 /// Returns a query with a row for each trigger: its `trigger_name`, the `root` table, the `tree` of
@@ -160,7 +233,8 @@ pub(super) fn tables(triggers: &[Trigger]) -> String {
         ' does not exist; create it, or correct its schema and name, which are case-sensitive')
       WHEN EXISTS (SELECT FROM pg_class WHERE oid = ANY (tree) AND relkind NOT IN ('r', 'p'))
         THEN concat(title, ' is a view, or has rows that change without a trigger; ',
-          'map the tables that store its rows')
+          'map the tables that store its rows, or for a materialized view a table that each ',
+          'transaction with a REFRESH also writes')
       ELSE (
         SELECT concat('the column ', quote_ident(wanted), ' of ', title, CASE
           WHEN attname IS NULL

@@ -11,10 +11,14 @@ fn table(name: &str, namespace: &str, keys: &[&str], tags: &[&str]) -> Table {
     Table::new(name, namespace, keys, tags).expect("a valid table")
 }
 
+fn notifying(tables: Vec<Table>) -> Mapping {
+    Mapping::new(tables, Mode::Notify)
+}
+
 /// `row` has the values in the alphabetical order of their columns.
 fn texts(template: &str, row: &serde_json::Value) -> Vec<String> {
-    let mapping = Mapping::new(vec![table("t", "n", &[template], &[])]);
-    let changes = mapping.changes(&mapping.triggers[0].name, &row.to_string());
+    let mapping = notifying(vec![table("t", "n", &[template], &[])]);
+    let changes = mapping.changes(&mapping.triggers[0].name, row.to_string().as_bytes());
     changes.into_iter().map(|it| String::from_utf8(it.text).expect("UTF-8")).collect()
 }
 
@@ -49,11 +53,14 @@ fn template_matches_the_keys_of_rust() {
 
 #[test]
 fn unreadable_notification_flushes_only_the_targets_of_its_table() {
-    let mapping =
-        Mapping::new(vec![table("a", "a", &["{id}"], &[]), table("b", "b", &[], &["{id}"])]);
+    let mapping = notifying(vec![table("a", "a", &["{id}"], &[]), table("b", "b", &[], &["{id}"])]);
     for payload in ["", "[]", "[1.5]", "[[1]]", "{\"id\":1}", "1"] {
         let flush = Change { target: 1, kind: ChangeKind::All, text: Vec::new() };
-        assert_eq!(mapping.changes(&mapping.triggers[1].name, payload), [flush], "{payload}");
+        assert_eq!(
+            mapping.changes(&mapping.triggers[1].name, payload.as_bytes()),
+            [flush],
+            "{payload}"
+        );
     }
 }
 
@@ -72,42 +79,23 @@ fn table_names_keep_their_text() {
     }
 }
 
-#[test]
-fn url_errors_and_names_omit_the_password() {
-    for url in [
-        "postgres://u:hunter2",
-        "postgres://u:1/hunter2@h/d",
-        "postgres://u:1#hunter2@h/d",
-        "postgres://u:1?hunter2@h/d",
-        "postgres://u:hunter2@a,b/d",
-        "postgres://h/d?pasword=hunter2",
-        "postgres://h/d&password=hunter2",
-        "postgres://h/d?sslmode=require?password=hunter2",
-        "postgres://u:hunter2@h/d?password_file=f",
-    ] {
-        assert!(!Address::parse(url).expect_err(url).contains("hunter2"), "{url}");
-    }
-    let address = Address::parse("postgres://u:a@hunter2@h:1/d").expect("a valid URL");
-    assert_eq!(format!("{address:?}"), "h:1/d");
-}
-
 /// A follower accepts only this function under this name, and databases keep it across upgrades.
 #[test]
 fn trigger_of_format_1_is_still_accepted() {
-    let mapping =
-        Mapping::new(vec![table("public.users", "users", &["{id}"], &["team:{team_id}"])]);
+    let mapping = notifying(vec![table("public.users", "users", &["{id}"], &["team:{team_id}"])]);
     let installed = include_str!("../../../tests/source-1.sql").split("$function$").nth(1);
-    assert_eq!(installed, Some(&*script::function_body(&mapping.triggers[0])));
+    assert_eq!(installed, Some(&*function::body(&mapping.triggers[0], Mode::Notify)));
 }
 
 #[tokio::test]
 async fn changes_are_published_in_the_order_of_the_configuration() {
     let mapping =
-        Mapping::new(vec![table("a", "inner", &["{id}"], &[]), table("b", "outer", &[], &["all"])]);
+        notifying(vec![table("a", "inner", &["{id}"], &[]), table("b", "outer", &[], &["all"])]);
     let mesh = Mesh::standalone("shop").start().await.expect("a standalone mesh");
     let mut watch = mesh.watch(weft::WatchFilter::default()).await;
     let rows = [(1, "[]"), (0, "[1]"), (1, "[]"), (0, "[2]")];
-    let changes = rows.map(|(at, row)| mapping.changes(&mapping.triggers[at].name, row)).concat();
+    let changes =
+        rows.map(|(at, row)| mapping.changes(&mapping.triggers[at].name, row.as_bytes())).concat();
     let publisher =
         Publisher { mesh: &mesh, targets: &mapping.targets(), report: &Report::default() };
     publisher.publish(Invalidation::Changes(changes)).await.expect("an open mesh");
