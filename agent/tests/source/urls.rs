@@ -136,7 +136,9 @@ fn unix_socket_works_in_both_forms_and_needs_no_tls() {
         postgres
     });
     server.spawn();
-    wait_until("the server starts", crate::support::TIMEOUT, || server.log().contains("ready to accept"));
+    wait_until("the server starts", crate::support::TIMEOUT, || {
+        server.log().contains("ready to accept")
+    });
     let port = server.addr().port();
     let encoded = directory.replace('/', "%2F");
     site.compare(&format!("postgres://follower@{encoded}:{port}/postgres"), &[], &[]);

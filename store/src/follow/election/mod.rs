@@ -17,7 +17,7 @@
 //! The state machine does no I/O. Times are measured from the subscription.
 
 mod repeats;
-#[cfg(test)]
+#[cfg(all(test, feature = "source"))]
 mod tests;
 
 use std::collections::VecDeque;

@@ -87,6 +87,45 @@ fn trigger_of_format_1_is_still_accepted() {
     assert_eq!(installed, Some(&*function::body(&mapping.triggers[0], Mode::Notify)));
 }
 
+#[test]
+fn log_trigger_of_format_1_is_still_accepted() {
+    let tables = vec![table("public.users", "users", &["{id}"], &["team:{team_id}"])];
+    let installed = include_str!("../../../tests/source-log-1.sql").split("$function$").nth(1);
+    let body = function::body(&Mapping::new(tables, Mode::Log).triggers[0], Mode::Log);
+    assert_eq!(installed, Some(&*body));
+}
+
+#[test]
+fn log_message_names_only_the_rows_that_exist_and_differ() {
+    let mapping = Mapping::new(vec![table("t", "n", &["{id}"], &[])], Mode::Log);
+    for (payload, expected) in [
+        (r#"["INSERT", null, 1]"#, &["1"][..]),
+        (r#"["DELETE", 1, null]"#, &["1"]),
+        (r#"["UPDATE", 1, 1]"#, &["1"]),
+        (r#"["UPDATE", 1, 2]"#, &["1", "2"]),
+        (r#"["UPDATE", 1]"#, &[""]),
+        ("", &[""]),
+    ] {
+        let changes = mapping.changes(&mapping.triggers[0].name, payload.as_bytes());
+        assert!(changes.iter().map(|it| &it.text).eq(expected.iter().map(|it| it.as_bytes())));
+    }
+}
+
+#[test]
+fn gate_flushes_a_transaction_that_exceeds_its_memory() {
+    let change = |kind, bytes| Change { target: 3, kind, text: vec![0; bytes] };
+    let mut gate = log::gate::Gate::default();
+    for (transaction, bytes) in [(1, 9 << 20), (2, 9 << 20)] {
+        gate.change(transaction, vec![change(ChangeKind::Key, bytes)]);
+        gate.commit(transaction);
+    }
+    gate.release(|transaction| transaction == 2);
+    assert!(
+        matches!(gate.next(), Some(Message::Changes(it)) if it == [change(ChangeKind::All, 0)])
+    );
+    assert!(gate.next().is_none());
+}
+
 #[tokio::test]
 async fn changes_are_published_in_the_order_of_the_configuration() {
     let mapping =
