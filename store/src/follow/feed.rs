@@ -37,11 +37,13 @@ pub(super) trait Feed {
 }
 
 pub(super) trait Control {
-    /// Whether equal results of `server` prove that two connections lead to one feed.
-    const IDENTIFIES_SERVER: bool = false;
-
     /// Identifies the server and its role. A restart or failover changes the result.
     fn server(&self) -> &str;
+
+    /// Returns an ID that only the followers of one election on one server share, if there is one.
+    fn feed_id(&self) -> Option<u64> {
+        None
+    }
 
     /// Returns a hash of what the last check saw, which is the same for all followers of a server.
     fn state(&self) -> u64 {

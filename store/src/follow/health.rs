@@ -4,7 +4,7 @@
 //! connection from emptying every cache, a disconnected follower first asks through the mesh
 //! whether another follower still listens to the same server. The request names the last publisher
 //! whose heartbeat it received. A publisher's ID belongs to one connection, so only followers of
-//! that server know it.
+//! that server know it. It also names the feed's ID, if the follower has learnt one without listening.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -38,7 +38,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many recent publishers a follower remembers. Forgetting one only causes invalidations.
 const PUBLISHERS_MAX: usize = 64;
 
-/// The namespace of the messages between followers. A key is a publisher's ID and a nonce.
+/// The namespace of the messages between followers. A key is a publisher's ID, a nonce and
+/// optionally a feed's ID, which releases up to 0.1.2 ignore.
 const MESSAGE_NAMESPACE: &str = "weft-followers";
 const REQUEST: &[u8] = b"listening?";
 const RESPONSE: &[u8] = b"listening";
@@ -60,6 +61,8 @@ struct State {
     /// The server that the follower last listened to.
     server: Option<String>,
     last_publisher: Option<u64>,
+    /// The feed that the follower last connected to.
+    feed: Option<u64>,
     /// The publishers whose heartbeats the current session has received, oldest first.
     publishers: VecDeque<u64>,
 }
@@ -73,6 +76,10 @@ impl<'a> Health<'a> {
             request: watch::Sender::new(None),
             state: Mutex::new(State { needs_catch_up, ..State::default() }),
         }
+    }
+
+    pub(super) fn connected(&self, feed: Option<u64>) {
+        self.state().feed = feed;
     }
 
     /// Records proof that the events of `server` arrive. Returns whether the caller must invalidate
@@ -175,8 +182,10 @@ impl<'a> Health<'a> {
 
     /// Returns whether another follower confirms that it listens to this follower's server.
     async fn is_covered(&self) -> bool {
-        let Some(publisher) = self.state().last_publisher else { return false };
-        let key = format!("{publisher:x} {:x}", random_id());
+        let State { last_publisher, feed, .. } = *self.state();
+        let Some(publisher) = last_publisher.or(feed) else { return false };
+        let feed = feed.map(|id| format!(" {id:x}")).unwrap_or_default();
+        let key = format!("{publisher:x} {:x}{feed}", random_id());
         self.request.send_replace(Some(key.clone()));
         let mut request = self.request.subscribe();
         self.publisher.mesh.publish(MESSAGE_NAMESPACE, key, REQUEST).try_now().is_ok()
@@ -201,11 +210,12 @@ impl<'a> Health<'a> {
         }
     }
 
-    /// Returns whether this follower listens to the server of the publisher that `request` names.
+    /// Returns whether this follower listens to the publisher's server or feed in `request`.
     fn covers(&self, request: &str) -> bool {
-        let publisher = request.split(' ').next().and_then(|id| u64::from_str_radix(id, 16).ok());
-        let is_listening = self.fault.borrow().is_none();
-        is_listening && publisher.is_some_and(|id| self.state().publishers.contains(&id))
+        let id = |at| request.split(' ').nth(at).and_then(|id| u64::from_str_radix(id, 16).ok());
+        let (is_listening, state) = (self.fault.borrow().is_none(), self.state());
+        let has_feed = id(2).is_some() && id(2) == state.feed && !state.publishers.is_empty();
+        is_listening && (has_feed || id(0).is_some_and(|id| state.publishers.contains(&id)))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

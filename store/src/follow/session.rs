@@ -53,6 +53,7 @@ pub(super) async fn run(
     health: &Health<'_>,
 ) -> Result<Infallible, Fault> {
     let mut control = step("connect", feed.connect_timeout(), feed.connect()).await?;
+    health.connected(control.feed_id());
     let listener = subscribe(feed, &mut control, health).await?;
     // The election starts only now, so that its catch-up invalidation follows the subscription.
     let session = Session::new(health, Witness::new(publisher.mesh), control.replayed().len());
@@ -186,7 +187,7 @@ impl<'a> Session<'a> {
         control: &mut impl Control,
         mut heartbeats: mpsc::Receiver<Heartbeat>,
     ) -> Result<Infallible, Fault> {
-        let server = control.server().to_owned();
+        let feed_id = control.feed_id();
         let tick = if control.replayed().is_empty() { CHECK_INTERVAL } else { REPLAY_INTERVAL };
         let checks = async {
             let mut unverified_checks = 0;
@@ -213,7 +214,7 @@ impl<'a> Session<'a> {
         };
         tokio::select! {
             failed = checks => failed,
-            failed = self.check_address(feed, &server) => failed,
+            failed = self.check_address(feed, feed_id) => failed,
         }
     }
 
@@ -230,7 +231,7 @@ impl<'a> Session<'a> {
     }
 
     /// Detects a failover that leaves the old server running and its connections open.
-    async fn check_address<F: Feed>(&self, feed: &F, server: &str) -> Result<Infallible, Fault> {
+    async fn check_address(&self, feed: &impl Feed, id: Option<u64>) -> Result<Infallible, Fault> {
         loop {
             sleep(ADDRESS_CHECK_INTERVAL).await;
             // A server at its connection limit still serves the existing connections.
@@ -238,10 +239,10 @@ impl<'a> Session<'a> {
             else {
                 continue;
             };
-            let result = match F::Control::IDENTIFIES_SERVER {
-                true if control.server() == server => Ok(()),
-                true => Err(Fault::connection("its start time or read-only mode differs")),
-                false => self.probe(&mut control).await,
+            let result = match id {
+                None => self.probe(&mut control).await,
+                _ if control.feed_id() == id => Ok(()),
+                _ => Err(Fault::connection("its start time or read-only mode differs")),
             };
             if let Err(Fault { reason, .. }) = result {
                 self.health.require_catch_up();

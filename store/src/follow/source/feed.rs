@@ -16,7 +16,7 @@ use super::{Mode, Source, warnings};
 use crate::follow::feed::{ChangeKind, Check, Control, Fault, Feed, Listener, Message};
 use crate::follow::health::INVALIDATE_INTERVAL;
 use crate::follow::publish::Report;
-use crate::follow::{POSTGRES_IDENTITY, random_id};
+use crate::follow::{ChannelName, POSTGRES_IDENTITY, random_id};
 
 /// How far a slot's reader may be behind before it flushes.
 const SLOT_LAG_MAX: Duration = Duration::from_secs(5);
@@ -137,10 +137,12 @@ impl Sender {
 }
 
 impl Control for Sender {
-    const IDENTIFIES_SERVER: bool = true;
-
     fn server(&self) -> &str {
         &self.identity
+    }
+
+    fn feed_id(&self) -> Option<u64> {
+        Some(ChannelName::EMPTY.with(&self.feed.heartbeats).with(&self.identity).hash)
     }
 
     fn state(&self) -> u64 {
