@@ -82,7 +82,9 @@ pub(crate) fn load_sources(sources: &ConfigSources) -> Result<AgentConfig, Confi
 
 /// Loads the configuration from `file` alone, ignoring the environment.
 pub(crate) fn load_file(file: &Path) -> Result<AgentConfig, ConfigError> {
-    load(&Layer::default(), [], Some(file))
+    let mut config = load(&Layer::default(), [], Some(file))?;
+    config.warnings.extend(source::excuse_variables(&mut config.sources));
+    Ok(config)
 }
 
 /// Loads only the `[[source]]` tables of `file`, whose other settings may rely on an agent's flags.

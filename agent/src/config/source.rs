@@ -265,6 +265,13 @@ fn template_mistake(template: &str) -> Option<&'static str> {
     }
 }
 
+/// Turns the problems of variables into warnings, for a check outside the agent's environment.
+pub(super) fn excuse_variables(sources: &mut Sources) -> impl Iterator<Item = String> {
+    sources
+        .iter_mut()
+        .filter_map(|it| Some(format!("{}: {}", it.origin, it.value.unresolved.take()?)))
+}
+
 /// Checks that each source has its variables and its password file.
 #[cfg(feature = "postgres")]
 pub(crate) fn check_password_files(sources: &Sources) -> Result<(), ConfigError> {

@@ -32,9 +32,7 @@ fn right_wrong_and_misplaced_passwords_are_never_printed() {
     ] {
         let config = Config::new(&url, &app.tables);
         config.check().exits(code, &[]);
-        for args in
-            [["source", "check"], ["source", "sql"], ["config", "print"], ["config", "check"]]
-        {
+        for args in [["source", "check"], ["source", "sql"], ["config", "print"]] {
             let outcome = config.run(&args);
             assert_no_secret(&(outcome.stdout + &outcome.stderr));
         }

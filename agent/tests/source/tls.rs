@@ -7,7 +7,7 @@ use std::process::Command;
 
 use weft_test_support::certificates::Certificates;
 
-use crate::harness::{Config, Deployment, Entries, USERS, users};
+use crate::harness::{Config, Deployment, Entries, Mode, USERS, in_both_modes, users};
 use crate::urls::Site;
 
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
@@ -176,22 +176,26 @@ fn channel_binding_works_with_each_hash_and_is_enforced() {
     site.compare(&url, &[], &["no channel binding"]);
 }
 
-#[test]
-fn follower_accepts_only_a_server_that_its_authority_has_signed() {
-    let (mut app, certificates) = (Deployment::new(USERS, &[users()]), Certificates::generate());
+in_both_modes!(follower_accepts_only_a_server_that_its_authority_has_signed);
+fn follower_accepts_only_a_server_that_its_authority_has_signed(mode: Mode) {
+    let mut app = Deployment::new_in(mode, USERS, &[users()]);
+    let certificates = Certificates::generate();
     let data = PathBuf::from(app.database.admin("SHOW data_directory"));
     for (from, name) in [(&certificates.cert, "server.crt"), (&certificates.key, "server.key")] {
-        fs::copy(from, data.join(name)).unwrap();
-        chown(data.join(name), Some(data.metadata().unwrap().uid()), None).unwrap();
+        fs::copy(from, data.join(name)).expect("a writable directory");
+        let owner = data.metadata().expect("a directory").uid();
+        chown(data.join(name), Some(owner), None).expect("permission");
     }
-    let rules = "hostnossl all follower 127.0.0.1/32 reject\nhost all all 127.0.0.1/32 trust\n";
-    fs::write(data.join("pg_hba.conf"), rules).unwrap();
+    let rules = "host all follower 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n";
+    fs::write(data.join("pg_hba.conf"), rules).expect("a writable file");
+    app.database.admin("ALTER ROLE follower PASSWORD 'secret'");
     app.database.admin("ALTER SYSTEM SET ssl = on");
     app.database.server.restart();
 
     let trusting = |authority: &Certificates| {
-        let mode = format!("verify-full&sslrootcert={}", authority.ca);
-        Config::new(&app.database.url("follower").replace("disable", &mode), &app.tables)
+        let options = format!("verify-full&channel_binding=require&sslrootcert={}", authority.ca);
+        let url = app.database.url("follower:secret").replace("disable", &options);
+        Config::with(mode, &url, &[], &app.tables)
     };
     trusting(&Certificates::generate()).check().exits(1, &["sslrootcert"]);
     app.config = trusting(&certificates);

@@ -43,7 +43,8 @@ impl Site {
         let file = NamedTempFile::new().expect("a temporary file");
         let text = format!("[[source]]\nurl = '${{DATABASE_URL}}'\n{}", users());
         fs::write(&file, text).expect("a writable file");
-        self.output(Command::new(WEFT).args(args).arg("-c").arg(file.path()), variables).into()
+        let flag = (args != ["config", "check"]).then_some("-c");
+        self.output(Command::new(WEFT).args(args).args(flag).arg(file.path()), variables).into()
     }
 
     fn output(&self, command: &mut Command, variables: &[(&str, &str)]) -> std::process::Output {
@@ -74,8 +75,8 @@ fn url_in_a_variable_is_needed_only_to_connect_and_is_never_printed() {
     let site = Site::new();
     let script = Config::new(&site.url(""), &[users()]).script();
     assert_eq!(site.run(&["source", "sql"], &[]).succeeds(), script);
-    for command in ["source", "config"] {
-        site.run(&[command, "check"], &[]).exits(78, &["${DATABASE_URL}", "not set"]);
+    for (args, code) in [(&["source", "check"][..], 78), (&["config", "check"], 0)] {
+        site.run(args, &[]).exits(code, &["${DATABASE_URL}", "not set"]);
     }
     for (url, code) in [(site.database.url("follower:hunter2"), 0), ("hunter2".to_owned(), 78)] {
         let run = |args: [&str; 2]| site.run(&args, &[("DATABASE_URL", &url)]);

@@ -63,6 +63,10 @@ impl<'a> Certificate<'a> {
         })
     }
 
+    pub(super) fn is_self_issued(&self) -> bool {
+        self.issuer == self.subject
+    }
+
     /// Whether `root` has signed the certificate, and may do so for any name.
     pub(super) fn is_issued_by(&self, root: &TrustAnchor<'_>, all: Algorithms<'_>) -> bool {
         let fitting = all.iter().filter(|it| *it.signature_alg_id() == *self.algorithm);

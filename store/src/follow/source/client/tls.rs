@@ -131,7 +131,8 @@ fn explain(error: io::Error) -> Error {
         }
         Why::UnknownIssuer | Why::BadSignature => refused(
             &"is not signed by a trusted authority",
-            "set `sslrootcert` to a file with the certificate of the CA that signed it",
+            "set `sslrootcert` to the certificate of the CA that signed it, or to a copy of it if \
+             it is self-signed",
         ),
         _ => refused(
             &format_args!("cannot be verified: {why}"),
@@ -167,9 +168,10 @@ impl ServerCertVerifier for Verifier {
         // Without intermediates, no constraint can apply that only rustls would check.
         let is_direct = is_named || self.roots.roots.iter().any(|it| leaf.is_issued_by(it, all));
         let seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if !is_named && leaf.extensions.is_some() || !is_direct && !intermediates.is_empty() {
-            let parsed =
-                ParsedCertificate::try_from(der).or(Err(CertificateError::UnknownIssuer))?;
+        if !is_direct && leaf.is_self_issued() {
+            return Err(CertificateError::UnknownIssuer.into());
+        } else if !is_named && leaf.extensions.is_some() {
+            let parsed = ParsedCertificate::try_from(der)?;
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
                 &self.roots,
