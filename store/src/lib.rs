@@ -57,7 +57,7 @@ mod client;
 mod deadline;
 #[cfg(feature = "file")]
 mod file;
-#[cfg(any(feature = "postgres", feature = "redis"))]
+#[cfg(any(feature = "postgres", feature = "redis", feature = "source"))]
 mod follow;
 mod key_set;
 mod memory;

@@ -103,6 +103,7 @@ pub(super) enum ChangeKind {
     Missed,
 }
 
+#[cfg(any(test, feature = "postgres", feature = "redis"))]
 impl Message {
     /// Reports one change to a follower that has one target.
     pub(super) fn change(kind: ChangeKind, text: impl Into<Vec<u8>>) -> Self {

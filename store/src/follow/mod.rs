@@ -34,7 +34,7 @@ use self::feed::Feed;
 use self::health::Health;
 #[cfg(feature = "postgres")]
 pub use self::postgres::{follow_postgres, follow_postgres_tables};
-use self::publish::{Publisher, Report};
+use self::publish::Publisher;
 #[cfg(feature = "redis")]
 pub use self::redis::follow_redis;
 
@@ -51,12 +51,17 @@ const POSTGRES_IDENTITY: &str = "concat_ws(' ', extract(epoch FROM pg_postmaster
 ///
 /// With `catch_up`, the follower invalidates the namespace as soon as it listens. Otherwise it
 /// does so only if the election finds no other follower that has been listening.
+#[cfg(any(test, feature = "postgres", feature = "redis"))]
 async fn follow(feed: impl Feed, mesh: &Mesh, namespace: &str, catch_up: bool) {
-    run(feed, Publisher { mesh, targets: &[namespace], report: &Report::default() }, catch_up)
-        .await;
+    run(
+        feed,
+        Publisher { mesh, targets: &[namespace], report: &publish::Report::default() },
+        catch_up,
+    )
+    .await;
 }
 
-/// Like [`follow`], for all targets of `publisher`.
+/// Like `follow`, for all targets of `publisher`.
 async fn run(feed: impl Feed, publisher: Publisher<'_>, catch_up: bool) {
     let health = Health::new(publisher, feed.address(), catch_up);
     let sessions = async {
