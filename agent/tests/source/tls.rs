@@ -145,6 +145,15 @@ fn remedies_for_unusual_chains_work() {
 }
 
 #[test]
+fn unsupported_key_is_explained_unless_encryption_is_optional() {
+    let mut site = Site::new();
+    site.self_sign("server", "db", "-newkey ed448 -nodes");
+    site.serve(&["server"], "host all follower 127.0.0.1/32 trust");
+    site.compare(&site.url(""), &[], &[]);
+    site.check(&site.url("sslmode=require"), &[], &["TLS failed", "P-256"]);
+}
+
+#[test]
 fn client_certificate_authenticates_the_follower() {
     let mut site = Site::new();
     site.self_sign("root", "root", NEW_KEY);

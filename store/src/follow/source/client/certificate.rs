@@ -121,7 +121,7 @@ fn elements(mut rest: &[u8]) -> impl Iterator<Item = Element<'_>> {
             long @ 0x81..=0x83 => after
                 .split_off(..long - 0x80)?
                 .iter()
-                .fold(0, |sum, &it| sum << 8 | usize::from(it)),
+                .fold(0, |sum, &it| (sum << 8) | usize::from(it)),
             _ => return None,
         };
         let content = after.split_off(..length)?;

@@ -21,6 +21,7 @@ use crate::follow::feed::Fault;
 const NOT_AUTHORIZED: &str = "28000";
 /// Lets the timeout of the last host, whose error says more, expire before the caller's.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
+const NAME_THE_PRIMARY: &str = "name a writable primary among the hosts of the URL";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::follow::source) enum Purpose {
@@ -103,8 +104,6 @@ impl Address {
         }
     }
 }
-
-const NAME_THE_PRIMARY: &str = "name a writable primary among the hosts of the URL";
 
 async fn open(host: &Host) -> Result<Box<dyn Socket>, Error> {
     let socket = async {

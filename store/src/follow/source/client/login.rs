@@ -75,7 +75,7 @@ impl Login<'_> {
             Some(_) => (SCRAM_SHA_256, ChannelBinding::unrequested()),
             None => (SCRAM_SHA_256, ChannelBinding::unsupported()),
         };
-        let remedy = "add it to the URL, or set `password_file`";
+        let remedy = "add it to the URL, a `password_file`, or a .pgpass with mode 0600";
         let missing = || Error::new("the server asks for a password", remedy);
         let password = self.password.map(str::as_bytes).ok_or_else(missing);
         match (kind, body.first_chunk()) {
@@ -123,7 +123,7 @@ impl Login<'_> {
     fn refusal(&self, body: &[u8]) -> Error {
         let error = Error::from_server(body);
         let remedy = match (&*error.code, self.purpose == Purpose::Replication) {
-            ("28P01", _) => "correct the user or password in the URL, or the `password_file`",
+            ("28P01", _) => "correct the user or password in the URL, `password_file` or .pgpass",
             ("28000", _) => {
                 "check that the role exists and has LOGIN, and that pg_hba.conf admits it with \
                  this `sslmode` and `sslcert`"

@@ -31,8 +31,8 @@ impl Address {
         let mut files = self.get("passfile").map(PathBuf::from).into_iter().chain(default);
         let search = |path: PathBuf| {
             // libpq also ignores a file that others can access.
-            let is_private = path.metadata().ok()?.permissions().mode() & 0o77 == 0;
-            let text = read_text(&path, PGPASS_BYTES_MAX).ok().filter(|_| is_private)?;
+            let is_shared = path.metadata().ok()?.permissions().mode() & 0o77 != 0;
+            let text = read_text(&path, PGPASS_BYTES_MAX).ok().filter(|_| !is_shared)?;
             look_up(&text, [&[&host.name, alias], &[&port], &[database], &[user]])
         };
         Ok(self.get("password").map(str::to_owned).or_else(|| files.find_map(search)))
