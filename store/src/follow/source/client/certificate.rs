@@ -117,7 +117,7 @@ fn elements(mut rest: &[u8]) -> impl Iterator<Item = Element<'_>> {
     iter::from_fn(move || {
         let (&[tag, size], mut after) = rest.split_first_chunk()?;
         let length = match usize::from(size) {
-            short @ ..0x80 => short,
+            short @ ..=0x7f => short,
             long @ 0x81..=0x83 => after
                 .split_off(..long - 0x80)?
                 .iter()

@@ -28,6 +28,7 @@ pub(super) struct Tls(TlsConnector);
 impl Tls {
     /// Reads the files that `address` names.
     pub(super) fn load(address: &Address) -> Result<Self, Error> {
+        #[expect(deprecated, reason = "the alternative, aws-lc, is a large C library")]
         let (mode, provider) = (address.ssl_mode(), Arc::new(ring::default_provider()));
         let (mut roots, mut named) = (RootCertStore::empty(), Vec::new());
         let checks_chain = match (mode, address.get("sslrootcert")) {
