@@ -145,6 +145,10 @@ impl Snapshot {
 }
 
 impl NodeMetadata {
+    pub(super) const fn generation(&self) -> u64 {
+        self.revision.generation
+    }
+
     fn from_state(id: &ChitchatId, state: &NodeState, revision: Revision) -> Self {
         let entries: BTreeMap<String, String> =
             state.key_values().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();

@@ -255,6 +255,12 @@ impl Directory {
             .map_or_else(BTreeMap::new, |entry| BTreeMap::clone(&entry.entries))
     }
 
+    /// Returns whether the metadata of another peer dates from before its generation `boot`.
+    pub(crate) fn is_outdated(&self, node_id: &str, boot: u64) -> bool {
+        let nodes = &self.shared.snapshot.load().nodes;
+        node_id != self.node_id && nodes.get(node_id).is_none_or(|it| it.generation() < boot)
+    }
+
     /// Returns the cumulative counters and the current size of the directory.
     #[must_use]
     pub(crate) fn stats(&self) -> DirectoryStats {

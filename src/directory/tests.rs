@@ -83,6 +83,18 @@ async fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn metadata_is_outdated_for_a_later_generation() {
+    let net = Net::new(vec![start(0, &[]), start(1, &[("role", "b")])], 0);
+    let node = &net.nodes[0];
+    assert!(node.is_outdated("node-1", 1), "none has arrived");
+    node.contact(addr(1));
+    wait_for("metadata arrives", || node.metadata("node-1").contains_key("role")).await;
+    assert_eq!([1, 2].map(|boot| node.is_outdated("node-1", boot)), [false, true]);
+    assert!(!node.is_outdated("node-0", 2), "a peer's own metadata is current");
+    net.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn metadata_converges_despite_loss() {
     let nodes = (0..5).map(|n| start(n, &[("role", "web"), ("zone", &format!("z{n}"))])).collect();
     let net = Net::new(nodes, 20);

@@ -109,6 +109,10 @@ impl Surroundings for Io {
         self.directory.metadata(name)
     }
 
+    fn are_facts_outdated(&self, name: &str, boot: u64) -> bool {
+        self.directory.is_outdated(name, boot)
+    }
+
     fn set_fact(&self, key: &str, value: &str) {
         // The other peers pass the entry on if this one has no capacity.
         let _ = self.directory.set(key, value);

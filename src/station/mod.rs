@@ -93,6 +93,11 @@ pub(crate) trait Surroundings {
         BTreeMap::new()
     }
 
+    /// Returns whether the metadata of `name` may be that of a process before the generation `boot`.
+    fn are_facts_outdated(&self, _name: &str, _boot: u64) -> bool {
+        false
+    }
+
     /// Sets an entry of this peer's metadata, if it fits.
     fn set_fact(&self, _key: &str, _value: &str) {}
 }

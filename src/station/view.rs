@@ -1,6 +1,6 @@
 //! Builds the member, status and metrics snapshots that `Mesh` and the admin API expose.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weft_proto::horizon::Policy;
@@ -28,6 +28,10 @@ const LONG_ABSENCE: Duration = Duration::from_secs(55 * 60);
 
 impl Station {
     pub(super) fn build_view(&mut self, now: Now, surroundings: &dyn Surroundings) -> View {
+        // Read before the metadata, which another thread may replace with that of a new process.
+        let identities = self.peer.node.members().map(|(it, _)| (it.name.as_str(), it.boot.0));
+        let outdated = identities.filter(|it| surroundings.are_facts_outdated(it.0, it.1));
+        let outdated = BTreeSet::from_iter(outdated.map(|(name, _)| name));
         let members: Vec<Member> = self
             .peer
             .node
@@ -37,7 +41,7 @@ impl Station {
         let live = members.iter().filter(|member| member.state.is_live());
         let older = live.clone().filter(|it| it.boot < self.peer.node.config().boot.0).count();
         let facts = live.map(|member| (&*member.name, &member.facts));
-        for (key, value) in self.sources.update(now.at, older < REPEATERS, facts) {
+        for (key, value) in self.sources.update(now.at, older < REPEATERS, facts, &outdated) {
             surroundings.set_fact(&key, &value);
         }
         let (absent, metrics) = (self.absent_members(now), self.metrics(surroundings));

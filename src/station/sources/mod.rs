@@ -113,15 +113,18 @@ impl SourceRoster {
     }
 
     /// Reads the names and metadata of the live members. Returns the entries for this peer to set.
+    ///
+    /// The metadata of the `outdated` members may be that of earlier processes with their names.
     pub(super) fn update<'a>(
         &mut self,
         now: Instant,
         is_repeater: bool,
         members: impl Iterator<Item = (&'a str, &'a Facts)>,
+        outdated: &BTreeSet<&str>,
     ) -> Facts {
         // Each distinct set of tables and mappings, with the name of one agent that follows it.
         let mut followers = BTreeMap::new();
-        let mut running = BTreeSet::new();
+        let (mut running, mut confirmed) = (BTreeSet::new(), BTreeSet::new());
         for (name, facts) in members {
             let mut followed = BTreeMap::new();
             let facts = facts.range::<str, _>((Bound::Included(KEY_PREFIX), Bound::Unbounded));
@@ -130,6 +133,7 @@ impl SourceRoster {
                 if state == FOLLOWS {
                     followed.insert(&**key, entry.mapping);
                     running.insert(entry.stamp);
+                    confirmed.extend((!outdated.contains(name)).then_some((&**key, entry.mapping)));
                 }
                 let key = key.strip_suffix(REPEAT_SUFFIX).unwrap_or(key);
                 if merge(&mut self.entries, key, entry) {
@@ -154,7 +158,8 @@ impl SourceRoster {
                 differences.entry(names).or_default().push(entry.label.clone());
             }
             // A follower that started before the retired one must be missed too when it stops.
-            if let Some(&mapping) = mappings.first().filter(|_| entry.is_retired) {
+            let survivor = mappings.iter().find(|&&it| confirmed.contains(&(&**key, it)));
+            if let Some(&mapping) = survivor.filter(|_| entry.is_retired) {
                 entry.stamp = entry.stamp.saturating_add(1);
                 (entry.is_retired, entry.mapping) = (false, mapping);
             } else if !entry.is_retired && !mappings.contains(&entry.mapping) {
