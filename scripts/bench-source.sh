@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Measures a PostgreSQL [[source]]: the delay from a commit to a cache miss, pgbench with and without
-# the trigger, and the agent's memory during a bulk update.
+# Compares a PostgreSQL [[source]] in notify mode and in log mode with no source: pgbench on a fast
+# and a slow disk, the delay from a commit to a cache miss, a paused standby and a bulk update.
 #
 # Builds the agent and bench/staleness in release mode.
 #
-#   scripts/bench-source.sh                    full run, as Markdown (about four minutes)
-#   scripts/bench-source.sh --quick            one round, fewer rows
-#   TMPDIR=/mnt/ssd scripts/bench-source.sh    keeps the 2 GB of data there instead of in /var/tmp
+#   scripts/bench-source.sh                    full run, as Markdown (about six minutes)
+#   scripts/bench-source.sh --quick            one short round, fewer rows (about a minute)
+#   TMPDIR=/mnt/ssd scripts/bench-source.sh    keeps the 4 GB of data there instead of in /var/tmp
 #
-# Results go to stdout, everything else to stderr. The server is started on a free loopback port,
-# and stopped and removed afterwards. POSTGRES_BIN selects the directory of its programs.
-# Requires Linux, cargo and PostgreSQL 14 or later. Installs nothing.
+# Results go to stdout, everything else to stderr. The servers are started on free loopback ports,
+# and stopped and removed afterwards. POSTGRES_BIN selects the directory of their programs.
+# Requires Linux, cargo, cc and PostgreSQL 14 or later. Installs nothing.
 # Exit codes: 0 success, 2 invalid arguments, 4 the benchmark failed to run or a value stayed stale.
 set -euo pipefail
 

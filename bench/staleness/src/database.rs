@@ -7,11 +7,11 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{AssertSqlSafe, PgPool, PgTransaction};
 use tokio::sync::{RwLock, RwLockWriteGuard};
-use weft_test_support::postgres::Postgres;
+use weft_test_support::postgres::{Postgres, program};
 
 use crate::wait;
 
@@ -24,25 +24,36 @@ const OWN_POOL_CONNECTIONS: u32 = 3;
 /// A primary and its delayed standby.
 pub(crate) struct Servers {
     pub(crate) shared: Database,
-    _standby: Postgres,
+    standby: Postgres,
     primary: Postgres,
 }
 
 #[derive(Clone)]
 pub(crate) struct Database {
     pub(crate) primary: PgPool,
-    /// In a trial's own database, the same as `primary`.
+    /// Connects to the shared database on the standby.
     standby: PgPool,
     /// Connects to the primary's server even while this database refuses connections.
     server: PgPool,
     pub(crate) primary_url: String,
+    pub(crate) standby_url: String,
     /// Limits the writer's pool. Without it, all writes run concurrently.
     pub(crate) writer_connections: Option<u32>,
 }
 
 impl Servers {
     pub(crate) fn start() -> Result<Self> {
-        let primary = Postgres::primary();
+        let mut primary = Postgres::primary();
+        let mut alter = program("psql");
+        // Each follower takes a slot and a sender, and one that has stopped may still hold them.
+        let settings =
+            ["wal_level = logical", "max_replication_slots = 20", "max_wal_senders = 20"];
+        alter
+            .args(settings.map(|it| format!("--command=ALTER SYSTEM SET {it}")))
+            .arg(primary.url());
+        let output = alter.arg("--no-psqlrc").output()?;
+        ensure!(output.status.success(), "psql: {}", String::from_utf8_lossy(&output.stderr));
+        primary.restart();
         let standby = primary.standby(STANDBY_DELAY);
         let pool = PgPool::connect_lazy(&primary.url())?;
         let shared = Database {
@@ -50,23 +61,26 @@ impl Servers {
             standby: PgPool::connect_lazy(&standby.url())?,
             server: pool,
             primary_url: primary.url(),
+            standby_url: standby.url(),
             writer_connections: None,
         };
-        Ok(Self { shared, _standby: standby, primary })
+        Ok(Self { shared, standby, primary })
     }
 
     /// Creates a database whose faults affect no other trial. Give its table the same name.
     pub(crate) async fn create_database(&self, name: &str) -> Result<Database> {
         execute(&self.shared.server, format!("CREATE DATABASE {name}")).await?;
-        let primary_url = format!("postgres://weft@{}/{name}?sslmode=disable", self.primary.addr());
+        let [primary_url, standby_url] = [&self.primary, &self.standby]
+            .map(|server| format!("postgres://weft@{}/{name}?sslmode=disable", server.addr()));
         // Loads wait for a connection until a stall ends.
         let options = PgPoolOptions::new().acquire_timeout(wait::TIMEOUT);
         let primary = options.max_connections(OWN_POOL_CONNECTIONS).connect_lazy(&primary_url)?;
         Ok(Database {
-            standby: primary.clone(),
+            standby: self.shared.standby.clone(),
             primary,
             server: self.shared.server.clone(),
             primary_url,
+            standby_url,
             writer_connections: Some(OWN_POOL_CONNECTIONS),
         })
     }
@@ -94,9 +108,9 @@ impl Database {
 /// Rows with a version each, which is the cached value and starts at 0.
 #[derive(Clone)]
 pub(crate) struct Table {
-    name: String,
+    pub(crate) name: String,
     changed: i32,
-    primary: PgPool,
+    pub(crate) primary: PgPool,
     standby: PgPool,
     server: PgPool,
     /// The server that loads read.

@@ -37,7 +37,7 @@ pub(crate) const FAULTS: &[Fault] = &[
     },
     Fault {
         name: "Lagging standby",
-        covered_by: &[WeftRepeating],
+        covered_by: &[WeftRepeating, WeftSource],
         is_lasting: false,
         inject: |trial| Box::pin(lagging_standby(trial)),
     },

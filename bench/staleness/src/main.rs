@@ -24,7 +24,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, ValueEnum};
 use futures_util::future::try_join_all;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Mutex;
+use tokio::sync::{Barrier, Mutex};
 
 use crate::faults::{FAULTS, Fault, SOLE_ACKNOWLEDGER};
 use crate::report::Outcome;
@@ -125,8 +125,10 @@ async fn compare(args: &Args) -> Result<ExitCode> {
 
     // Trials wait concurrently, but those that share a database inject their faults in turn.
     let turn = Mutex::new(());
-    let measure = async |number, fault: &Fault, system: System| {
+    let measure = async |number, fault: &Fault, system: System, started: &Barrier| {
         let mut trial = Trial::start(&setting, number, system, fault.is_lasting).await?;
+        // A follower cannot create its slot while another trial's fault keeps a transaction open.
+        started.wait().await;
         {
             let _turn = if fault.is_lasting { None } else { Some(turn.lock().await) };
             eprintln!("staleness: {}: {}", fault.name, system.name());
@@ -143,8 +145,9 @@ async fn compare(args: &Args) -> Result<ExitCode> {
     for batch in faults.chunk_by(|a, b| a.is_lasting == b.is_lasting) {
         let pairs =
             batch.iter().flat_map(|fault| systems.iter().map(move |system| (fault, *system)));
+        let started = Barrier::new(batch.len() * systems.len());
         let trials = (outcomes.len()..).zip(pairs).map(async |(number, (fault, system))| {
-            let outcome = measure(number, fault, system).await;
+            let outcome = measure(number, fault, system, &started).await;
             outcome.with_context(|| format!("{}: {}", fault.name, system.name()))
         });
         outcomes.extend(try_join_all(trials).await?);

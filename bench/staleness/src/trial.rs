@@ -18,7 +18,7 @@ use crate::system::{Client, ClientConfig, System};
 use crate::writer::{Request, Writer, WriterConfig};
 
 /// Short enough that each of Weft's repeated invalidations causes its own reload.
-const READ_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const READ_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Scale {
@@ -104,7 +104,8 @@ impl Trial {
             if !has_source {
                 return Ok(None);
             }
-            Follower::start(&database, &config(AGENT)?).await.map(Some)
+            let follower = Follower::start(&database, &table, &config(AGENT)?).await?;
+            follower.settle().await.map(|()| Some(follower))
         };
         let (readers, follower) = tokio::try_join!(try_join_all(readers), follower)?;
         let trial = Self {

@@ -11,11 +11,20 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Polls `condition` until it holds or fails, for at most [`TIMEOUT`].
 pub(crate) async fn until(
     description: &str,
+    condition: impl AsyncFnMut() -> Result<bool>,
+) -> Result<()> {
+    every(POLL_INTERVAL, description, condition).await
+}
+
+/// Like [`until`], with another `interval` between polls.
+pub(crate) async fn every(
+    interval: Duration,
+    description: &str,
     mut condition: impl AsyncFnMut() -> Result<bool>,
 ) -> Result<()> {
     let polling = async {
         while !condition().await? {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(interval).await;
         }
         Ok(())
     };

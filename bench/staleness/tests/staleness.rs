@@ -45,7 +45,7 @@ fn each_system_survives_only_the_faults_that_it_covers() {
     let expected = [
         ("Racing loads", [0, 0, 0, 0, ALL]),
         ("Cancelled write", [0, 0, 0, ALL, ALL]),
-        ("Lagging standby", [ALL, 0, ALL, ALL, ALL]),
+        ("Lagging standby", [ALL, 0, 0, ALL, ALL]),
         ("Killed writer", [ALL, 0, 0, ALL, ALL]),
         ("Dropped connection", [0, 0, 0, 0, 0]),
         ("Write that bypasses the application", [ALL, ALL, 0, ALL, ALL]),

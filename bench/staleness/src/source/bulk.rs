@@ -1,50 +1,55 @@
-//! The agent's memory, and the trigger's cost, when one statement updates a whole table.
+//! The agents' memory, and the trigger's cost, when one statement updates a whole table.
 
+use std::fmt::Write as _;
+use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Result;
 
-use super::agent::Agent;
 use super::setting::Setting;
 use super::stats::verdict;
-use crate::database::execute;
-use crate::{marker, wait};
+use crate::wait;
 
-const EXTRA_MIB_MAX: f64 = 64.0;
+const PEAK_MIB_MAX: f64 = 64.0;
 /// One row in this many is cached.
 const SAMPLE_INTERVAL: usize = 1_000;
 
-pub(super) async fn measure(setting: &Setting, rows: i32) -> Result<String> {
-    let update = "UPDATE bulk SET version = version + 1";
-    setting.create_heap("bulk", rows).await?;
-    let start = Instant::now();
-    execute(&setting.pool, update.into()).await?;
-    let without = start.elapsed().as_secs_f64();
-    execute(&setting.pool, "DROP TABLE bulk".into()).await?;
+/// Stops each server after its update, so that its writes do not slow the next one.
+pub(super) async fn measure(settings: Vec<Setting>, agent: &Path, rows: i32) -> Result<String> {
+    let mut text = format!(
+        "| Update of {} million rows | Time, s | Then until invalidated, s \
+         | Agent's memory before, MiB | Peak, MiB | Target | Met |\n\
+         | --- | ---: | ---: | ---: | ---: | --- | --- |\n",
+        f64::from(rows) / 1e6,
+    );
+    for mut setting in settings {
+        setting.create_heap("bulk", rows).await?;
+        setting.follow(agent, "bulk").await?;
+        writeln!(text, "| {} | {} |", setting.name, update(&setting, rows).await?)?;
+    }
+    Ok(text)
+}
 
-    setting.create_heap("bulk", rows).await?;
-    let agent = Agent::start(setting, "bulk").await?;
-    let before = agent.memory_mib("VmRSS:")?;
+/// Returns the cells of the setting's row.
+async fn update(setting: &Setting, rows: i32) -> Result<String> {
+    let followers = setting.followers.as_ref();
+    let before = followers.map_or(Ok(0.0), |it| it.memory_mib("VmRSS:"))?;
     let start = Instant::now();
     let mut transaction = setting.pool.begin().await?;
-    sqlx::query(update).execute(&mut *transaction).await?;
+    sqlx::query("UPDATE bulk SET version = version + 1").execute(&mut *transaction).await?;
     // Only now, so that a flush before the commit cannot pass for its invalidation.
-    let keys = agent.warm((0..rows).step_by(SAMPLE_INTERVAL))?;
+    let sample = (0..rows).step_by(SAMPLE_INTERVAL);
+    let keys = followers.map_or(Ok(Vec::new()), |it| it.warm(sample))?;
     transaction.commit().await?;
-    let with = start.elapsed().as_secs_f64();
-    let is_empty = async || Ok(keys.iter().all(|key| agent.cache.get(key).is_none()));
-    wait::until("the update has invalidated the cache", is_empty).await?;
-    marker::catch_up(&setting.pool, "bulk", &agent.cache).await?;
-    // The kernel updates the peak lazily, so it can fall when pages are reclaimed.
-    let extra = agent.memory_mib("VmHWM:")?.max(before) - before;
+    let (seconds, committed) = (start.elapsed().as_secs_f64(), Instant::now());
+    let Some(followers) = followers else { return Ok(format!("{seconds:.1} |  |  |  |  | ")) };
 
-    Ok(format!(
-        "| Update of {} million rows | Result | Target | Met |\n\
-         | --- | ---: | --- | --- |\n\
-         | Agent's extra peak memory, MiB | {extra:.1} | at most {EXTRA_MIB_MAX} | {} |\n\
-         | Time without the trigger, s | {without:.1} |  |  |\n\
-         | Time with the trigger, s | {with:.1} |  |  |",
-        f64::from(rows) / 1e6,
-        verdict(extra, EXTRA_MIB_MAX),
-    ))
+    let is_empty = async || Ok(keys.iter().all(|key| followers.cache.get(key).is_none()));
+    wait::until("the update has invalidated the cache", is_empty).await?;
+    let delay = committed.elapsed().as_secs_f64();
+    followers.catch_up().await?;
+    // The kernel updates the peak lazily, so it can fall when pages are reclaimed.
+    let peak = followers.memory_mib("VmHWM:")?.max(before);
+    let met = verdict(peak <= PEAK_MIB_MAX);
+    Ok(format!("{seconds:.1} | {delay:.1} | {before:.1} | {peak:.1} | {PEAK_MIB_MAX} MiB | {met}"))
 }

@@ -1,6 +1,8 @@
-//! The PostgreSQL server, with its default settings, and the agent binary that all parts share.
+//! A PostgreSQL server for each compared mode. Only log mode changes a setting, `wal_level`.
 
-use std::path::{Path, PathBuf};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -8,21 +10,52 @@ use sqlx::PgPool;
 use weft_test_support::postgres::{prepare_primary, quit};
 use weft_test_support::servers::Server;
 
+use super::followers::Followers;
 use crate::database::execute;
 
+/// The name of each setting, and its source's `mode`. The tables rely on this order.
+pub(super) const MODES: [(&str, Option<&str>); 3] =
+    [("No source", None), ("Notify mode", Some("notify")), ("Log mode", Some("log"))];
+
 pub(super) struct Setting {
-    pub(super) agent: PathBuf,
+    pub(super) name: &'static str,
+    mode: Option<&'static str>,
     pub(super) url: String,
     pub(super) pool: PgPool,
-    pub(super) server: Server,
+    pub(super) followers: Option<Followers>,
+    server: Server,
 }
 
 impl Setting {
-    pub(super) async fn start(agent: &Path) -> Result<Self> {
-        let mut server = Server::new(prepare_primary);
+    pub(super) async fn start(name: &'static str, mode: Option<&'static str>) -> Result<Self> {
+        let mut server = Server::new(|directory, port| {
+            let mut command = prepare_primary(directory, port);
+            command.args((mode == Some("log")).then_some("--wal_level=logical"));
+            command.env("LD_PRELOAD", directory.join("slow_sync.so"));
+            command
+        });
+        let mut compile = Command::new("cc");
+        fs::write(server.directory().join("slow_sync.c"), include_str!("slow_sync.c"))?;
+        compile.args(["-shared", "-fPIC", "-o", "slow_sync.so", "slow_sync.c"]);
+        compile.current_dir(server.directory());
+        output_of(compile).await?;
+        share(&server.directory().join("slow_sync.so"))?;
         server.restart();
         let url = format!("postgres://weft@{}/postgres?sslmode=disable", server.addr());
-        Ok(Self { agent: agent.to_owned(), pool: PgPool::connect(&url).await?, url, server })
+        Ok(Self { name, mode, pool: PgPool::connect(&url).await?, url, followers: None, server })
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        self.server.directory()
+    }
+
+    /// Sets whether a commit takes at least 1 ms.
+    pub(super) fn set_slow(&self, is_slow: bool) -> Result<()> {
+        let flag = self.directory().join("slow");
+        if is_slow != flag.exists() {
+            if is_slow { fs::write(flag, "") } else { fs::remove_file(flag) }?;
+        }
+        Ok(())
     }
 
     /// Creates a table without an index, whose IDs start at 0.
@@ -33,17 +66,25 @@ impl Setting {
         execute(&self.pool, "CHECKPOINT".into()).await
     }
 
-    /// Like [`create_heap`](Self::create_heap), but with a primary key.
-    pub(super) async fn create_table(&self, name: &str, rows: i32) -> Result<()> {
-        self.create_heap(name, rows).await?;
-        execute(&self.pool, format!("ALTER TABLE {name} ADD PRIMARY KEY (id)")).await
+    /// Replaces the followers with those of `table`, if this setting has a source.
+    pub(super) async fn follow(&mut self, agent: &Path, table: &str) -> Result<()> {
+        let Some(mode) = self.mode else { return Ok(()) };
+        let settings = format!("url = '{}'\nmode = '{mode}'", self.url);
+        let followers = Followers::start(agent, &self.pool, table, &settings).await?;
+        self.followers.insert(followers).catch_up().await
     }
 }
 
 impl Drop for Setting {
     fn drop(&mut self) {
+        self.followers = None;
         quit(&mut self.server);
     }
+}
+
+/// Makes a file readable for PostgreSQL's programs, which under root run as another user.
+pub(super) fn share(file: &Path) -> Result<()> {
+    Ok(fs::set_permissions(file, Permissions::from_mode(0o644))?)
 }
 
 /// Returns the standard output of a command that must succeed.

@@ -6,6 +6,6 @@ pub(super) fn percentile(samples: &mut [f64], percent: usize) -> f64 {
     samples[(samples.len() - 1) * percent / 100]
 }
 
-pub(super) fn verdict(result: f64, at_most: f64) -> &'static str {
-    if result <= at_most { "Yes" } else { "No" }
+pub(super) const fn verdict(is_met: bool) -> &'static str {
+    if is_met { "Yes" } else { "No" }
 }

@@ -19,7 +19,7 @@ pub(crate) enum System {
     Weft,
     /// With `repeat_after` and announced writes.
     WeftRepeating,
-    /// With default caches, and a peer that follows the table.
+    /// With default caches, and a peer that follows the table in log mode, with `standbys`.
     WeftSource,
     Moka,
     Redis,
