@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result};
 use sqlx::PgPool;
-use tempfile::NamedTempFile;
+use tempfile::TempDir;
 use weft::{Cache, Mesh};
 use weft_test_support::ports;
 
@@ -25,7 +25,7 @@ pub(super) struct Followers {
     table: String,
     pub(super) mesh: Mesh,
     pub(super) cache: Cache<i32>,
-    _config: NamedTempFile,
+    _directory: TempDir,
 }
 
 impl Followers {
@@ -36,7 +36,8 @@ impl Followers {
         table: &str,
         settings: &str,
     ) -> Result<Self> {
-        let (seed, file) = (ports::reserve(), NamedTempFile::new()?);
+        let (seed, directory) = (ports::reserve(), TempDir::new()?);
+        let file = directory.path().join("weft.toml");
         let config = format!(
             "cluster = '{table}'
             seed = ['{seed}']
@@ -52,18 +53,19 @@ impl Followers {
         fs::write(&file, config)?;
         let weft = |arguments: &[&str]| {
             let mut command = Command::new(agent);
-            command.env_clear().env("WEFT_KEY", KEY).args(arguments).arg("-c").arg(file.path());
+            command.env_clear().env("WEFT_KEY", KEY).args(arguments).arg("-c").arg(&file);
             command
         };
         execute(primary, output_of(weft(&["source", "sql"])).await?).await?;
         let commands =
             NAMES.map(|it| weft(&["agent", "--name", it, "--bind", &ports::reserve().to_string()]));
         let mesh = Mesh::builder(table).name("reader").bind(seed).key(KEY.parse()?);
-        let mesh = mesh.min_members(NAMES.len() + 1).start().await?;
+        let mesh =
+            mesh.min_members(NAMES.len() + 1).remember_sources(directory.path()).start().await?;
         let cache = mesh.cache_builder(table).build()?;
         let (primary, table) = (primary.clone(), table.to_owned());
         let mut followers =
-            Self { processes: Vec::new(), primary, table, mesh, cache, _config: file };
+            Self { processes: Vec::new(), primary, table, mesh, cache, _directory: directory };
         for mut command in commands {
             followers.processes.push(command.stdout(Stdio::null()).spawn()?);
         }

@@ -50,6 +50,7 @@ pub(super) async fn measure(agent: &Path, pause: Duration) -> Result<String> {
     cases[0].0.pause_standby().await?;
     try_join_all(cases.iter().map(async |(table, followers, _)| {
         table.update_directly().await?;
+        followers.catch_up().await?;
         read_for(table, followers, pause).await
     }))
     .await?;
