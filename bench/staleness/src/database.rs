@@ -17,6 +17,16 @@ use crate::wait;
 
 const STANDBY_DELAY: Duration = Duration::from_millis(300);
 
+/// The settings of both servers.
+const SETTINGS: [&str; 4] = [
+    "wal_level = logical",
+    // Each follower takes a slot and a sender, and one that has stopped may still hold them.
+    "max_replication_slots = 20",
+    "max_wal_senders = 20",
+    // After a pause of 30 s, the replay would otherwise cancel the loads that conflict with it.
+    "max_standby_streaming_delay = -1",
+];
+
 /// Ten trials, each with a pool for loads and one for writes, stay below PostgreSQL's default limit
 /// of 100 connections.
 const OWN_POOL_CONNECTIONS: u32 = 3;
@@ -45,11 +55,8 @@ impl Servers {
     pub(crate) fn start() -> Result<Self> {
         let mut primary = Postgres::primary();
         let mut alter = program("psql");
-        // Each follower takes a slot and a sender, and one that has stopped may still hold them.
-        let settings =
-            ["wal_level = logical", "max_replication_slots = 20", "max_wal_senders = 20"];
         alter
-            .args(settings.map(|it| format!("--command=ALTER SYSTEM SET {it}")))
+            .args(SETTINGS.map(|it| format!("--command=ALTER SYSTEM SET {it}")))
             .arg(primary.url());
         let output = alter.arg("--no-psqlrc").output()?;
         ensure!(output.status.success(), "psql: {}", String::from_utf8_lossy(&output.stderr));
