@@ -93,7 +93,7 @@ pub(crate) trait Surroundings {
         BTreeMap::new()
     }
 
-    /// Returns whether the metadata of `name` may be that of a process before the generation `boot`.
+    /// Returns whether the metadata of `name` may date from before its generation `boot`.
     fn are_facts_outdated(&self, _name: &str, _boot: u64) -> bool {
         false
     }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use weft::{Cache, Mesh};
 use weft_test_support::ports;
 
-use super::setting::output_of;
+use super::program::output_of;
 use crate::database::execute;
 use crate::{marker, wait};
 

@@ -5,6 +5,7 @@
 mod bulk;
 mod delay;
 mod followers;
+mod program;
 mod setting;
 mod standby;
 mod stats;

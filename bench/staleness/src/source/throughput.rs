@@ -8,14 +8,15 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, ensure};
 use weft_test_support::postgres::program;
 
-use super::setting::{Setting, output_of, share};
+use super::program::{output_of, share};
+use super::setting::Setting;
 use super::stats::{percentile, verdict};
 
 const CLIENTS_MAX: i32 = 32;
 /// Clients share no rows, because waiting for row locks would hide the commit lock of `NOTIFY`.
 const ROWS_PER_CLIENT: i32 = 3_000;
 pub(super) const ROWS: i32 = CLIENTS_MAX * ROWS_PER_CLIENT;
-/// Whether the disk is slow, the clients, and log mode's target as a multiple of notify mode's rate.
+/// Whether the disk is slow, the clients, and log mode's target as a multiple of notify mode's.
 const CASES: [(bool, i32, Option<f64>); 4] = [
     (false, 1, None),
     (false, CLIENTS_MAX, Some(1.8)),
@@ -77,8 +78,8 @@ pub(super) async fn measure(settings: &[Setting], rounds: usize, seconds: i32) -
     let (version, fsync): (String, String) =
         sqlx::query_as(query).fetch_one(&settings[0].pool).await?;
     Ok(format!(
-        "{text}\nPostgreSQL {version} with `fsync = {fsync}`, on a disk whose median commit latency \
-         is {:.2} ms.\n",
+        "{text}\nPostgreSQL {version} with `fsync = {fsync}`, on a disk whose median commit \
+         latency is {:.2} ms.\n",
         sync_millis(&settings[0])?,
     ))
 }
