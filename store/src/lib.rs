@@ -57,7 +57,7 @@ mod client;
 mod deadline;
 #[cfg(feature = "file")]
 mod file;
-#[cfg(any(feature = "postgres", feature = "redis", feature = "source"))]
+#[cfg(any(feature = "postgres", feature = "redis", feature = "source-only"))]
 mod follow;
 mod key_set;
 mod memory;
@@ -81,7 +81,7 @@ pub use cache::{
 pub use file::FileStore;
 #[cfg(feature = "redis")]
 pub use follow::follow_redis;
-#[cfg(feature = "source")]
+#[cfg(feature = "source-only")]
 #[doc(hidden)]
 pub use follow::source;
 #[cfg(feature = "postgres")]

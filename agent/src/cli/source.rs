@@ -46,8 +46,9 @@ enum SourceCommand {
     },
     /// Verify each database against the configuration.
     ///
-    /// Checks that notifications arrive, and that the tables, columns and triggers match. Exits 1
-    /// if changes could be missed. Warns if two-phase commit is enabled, or a trigger is unused.
+    /// Checks the server's settings, the role's privileges and the standbys, that notifications
+    /// arrive, and that the tables, columns and triggers match. Exits 1 if changes could be missed.
+    /// Warns about risks, such as two-phase commit, and about unused triggers.
     #[command(after_long_help = format!(
         "Examples:\n  weft source check -c weft.toml\n\n{EXIT_CODES_HELP}"
     ))]

@@ -72,7 +72,10 @@ pub(super) trait Listener {
     async fn receive(&mut self) -> Result<Message, Fault>;
 }
 
-#[cfg_attr(not(feature = "source"), expect(dead_code, reason = "only a source holds changes back"))]
+#[cfg_attr(
+    not(feature = "source-only"),
+    expect(dead_code, reason = "only a source holds changes back")
+)]
 pub(super) enum Message {
     Changes(Vec<Change>),
     /// A text on the heartbeat channel.
@@ -93,7 +96,10 @@ pub(super) struct Change {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "source"), expect(dead_code, reason = "only a source has every kind"))]
+#[cfg_attr(
+    not(feature = "source-only"),
+    expect(dead_code, reason = "only a source has every kind")
+)]
 pub(super) enum ChangeKind {
     Key,
     Tag,

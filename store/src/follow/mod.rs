@@ -18,7 +18,7 @@ mod publish;
 #[cfg(feature = "redis")]
 mod redis;
 mod session;
-#[cfg(feature = "source")]
+#[cfg(feature = "source-only")]
 pub mod source;
 #[cfg(test)]
 mod tests;
@@ -43,7 +43,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies a PostgreSQL server and database. It includes the read-only mode, because `NOTIFY`
 /// still works on a former primary that was made read-only.
-#[cfg(any(feature = "postgres", feature = "source"))]
+#[cfg(any(feature = "postgres", feature = "source-only"))]
 const POSTGRES_IDENTITY: &str = "concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), \
     current_database(), current_setting('transaction_read_only'))";
 

@@ -43,7 +43,7 @@ pub(super) struct Activity {
     /// The flushes that the database asked for.
     pub(super) flushes: u64,
     /// What the feed's last check found wrong with single tables or standbys, with the remedies.
-    #[cfg(feature = "source")]
+    #[cfg(feature = "source-only")]
     pub(super) problems: Vec<String>,
 }
 

@@ -17,14 +17,14 @@
 //! The state machine does no I/O. Times are measured from the subscription.
 
 mod repeats;
-#[cfg(all(test, feature = "source"))]
+#[cfg(all(test, feature = "source-only"))]
 mod tests;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use self::repeats::Repeats;
-#[cfg(feature = "source")]
+#[cfg(feature = "source-only")]
 pub(super) use self::repeats::STANDBYS_MAX;
 use super::feed::Change;
 

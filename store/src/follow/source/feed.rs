@@ -1,7 +1,6 @@
 //! The connections of a source's follower, and what both modes do with them.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -10,13 +9,12 @@ use super::catalog::{self, Inspection};
 use super::client::Purpose;
 use super::log::{self, Messages, Slot};
 use super::notify::{self, Notifications, Notifier};
+use super::rows::Rows;
 use super::server::{Server, parse};
-use super::standbys::Standbys;
-use super::{Mode, Source, warnings};
+use super::{Mode, warnings};
 use crate::follow::feed::{ChangeKind, Check, Control, Fault, Feed, Listener, Message};
 use crate::follow::health::INVALIDATE_INTERVAL;
-use crate::follow::publish::Report;
-use crate::follow::{ChannelName, POSTGRES_IDENTITY, random_id};
+use crate::follow::{ChannelName, POSTGRES_IDENTITY};
 
 /// How far a slot's reader may be behind before it flushes.
 const SLOT_LAG_MAX: Duration = Duration::from_secs(5);
@@ -24,31 +22,6 @@ const SLOT_LAG_MAX: Duration = Duration::from_secs(5);
 const STANDBY_LAG_MAX: Duration = Duration::from_secs(10);
 /// Checks are at least a second apart, so this many cover both.
 const POSITIONS_MAX: usize = 12;
-
-#[derive(Clone)]
-pub(super) struct Rows {
-    pub(super) source: Arc<Source>,
-    pub(super) heartbeats: String,
-    pub(super) report: Arc<Report>,
-    pub(super) standbys: Arc<Standbys>,
-    pub(super) id: u64,
-}
-
-impl Rows {
-    pub(super) fn new(source: &Source, heartbeats: String) -> Self {
-        Self {
-            source: Arc::new(source.clone()),
-            heartbeats,
-            report: Arc::default(),
-            standbys: Arc::new(Standbys::new(&source.standbys)),
-            id: random_id(),
-        }
-    }
-
-    pub(super) async fn open(&self, purpose: Purpose) -> Result<Server, Fault> {
-        Server::connect(&self.source.address, purpose, self.id).await
-    }
-}
 
 impl Feed for Rows {
     type Control = Sender;

@@ -10,8 +10,9 @@
 //! | `function`, `script` | The triggers, and the SQL that installs them |
 //! | `catalog` | Verifies the triggers, and detects the changes that fire none |
 //! | `warnings` | Finds risks and likely mistakes |
-//! | `notify`, `log` | The feed of each mode |
 //! | `standbys` | Reads how far the standbys have replayed |
+//! | `rows` | The state that a follower's connections share |
+//! | `notify`, `log` | The feed of each mode |
 //! | `feed` | The follower's connections, and what both modes share |
 
 mod catalog;
@@ -22,6 +23,7 @@ pub(super) mod log;
 mod mapping;
 mod name;
 mod notify;
+mod rows;
 mod script;
 mod server;
 mod standbys;
@@ -40,9 +42,10 @@ use weft::status::{code, sources};
 use weft::{Finding, Mesh, MeshBuilder, Severity};
 
 use self::client::Address;
-use self::feed::{Rows, Sender};
+use self::feed::Sender;
 use self::mapping::Mapping;
 pub use self::mapping::Table;
+use self::rows::Rows;
 pub use self::script::drop_script;
 use super::election::STANDBYS_MAX;
 use super::feed::{Control as _, Fault, FaultKind, Feed as _, Listener as _, Message, step};

@@ -4,8 +4,8 @@ use tokio::sync::mpsc;
 
 use super::catalog::QUEUE_PROBLEM;
 use super::client::Purpose;
-use super::feed::Rows;
 use super::name::{identifier, literal};
+use super::rows::Rows;
 use super::server::Server;
 use crate::follow::feed::{Fault, FaultKind, Message};
 

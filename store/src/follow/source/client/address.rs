@@ -92,8 +92,11 @@ impl Address {
             if !values.is_empty() {
                 // The latter is how Heroku's guide for Node.js spells it.
                 value = value.to_ascii_lowercase().replace("no-verify", "require");
-                if !values.contains(&&*value) {
-                    return Err(format!("invalid `{origin}`; use {}", values.join(", ")));
+                if !values.contains(&&*value) && origin == option {
+                    return Err(format!("invalid `{option}`; use {}", values.join(", ")));
+                } else if !values.contains(&&*value) {
+                    // The variable may be meant for another client, and 0.1.2 ignores it too.
+                    continue;
                 }
             }
             options.insert(option, value);

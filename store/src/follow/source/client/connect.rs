@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::address::Host;
 use super::connection::Socket;
-use super::login::Login;
+use super::login::{Login, Purpose};
 use super::tls::Tls;
 use super::{Address, Connection, Error};
 use crate::follow::feed::Fault;
@@ -22,14 +22,6 @@ const NOT_AUTHORIZED: &str = "28000";
 /// Lets the timeout of the last host, whose error says more, expire before the caller's.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
 const NAME_THE_PRIMARY: &str = "name a writable primary among the hosts of the URL";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::follow::source) enum Purpose {
-    Primary,
-    /// Logical replication from the primary.
-    Replication,
-    Standby,
-}
 
 impl Address {
     /// Returns a deadline for the whole of [`connect`](Self::connect).

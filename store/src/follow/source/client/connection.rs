@@ -1,6 +1,5 @@
 //! The messages of PostgreSQL's protocol 3.0, on an open socket.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
@@ -10,7 +9,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use postgres_protocol::message::frontend;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::Error;
+use super::error::{Error, strings};
 
 /// The part of a message that is kept. Any role can write a message of 1 GB to the log.
 pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 20;
@@ -209,9 +208,4 @@ pub(super) fn parse_row(mut body: &[u8]) -> Option<Row> {
         Some(Some(String::from_utf8_lossy(body.split_off(..length)?).into_owned()))
     });
     columns.collect()
-}
-
-/// Splits a sequence of C strings.
-pub(super) fn strings(body: &[u8]) -> impl Iterator<Item = Cow<'_, str>> {
-    body.split(|&byte| byte == 0).map(String::from_utf8_lossy)
 }

@@ -1,8 +1,8 @@
 //! The errors of the client. None repeats a part of the URL that could be a password.
 
+use std::borrow::Cow;
 use std::{fmt, io};
 
-use super::connection::strings;
 use crate::follow::feed::{Fault, FaultKind};
 
 /// The SQLSTATE of a server that is starting up or shutting down.
@@ -54,4 +54,9 @@ impl From<Error> for Fault {
     fn from(error: Error) -> Self {
         Self::new(if error.is_down { FaultKind::ServerDown } else { FaultKind::Connection }, error)
     }
+}
+
+/// Splits a sequence of C strings.
+pub(super) fn strings(body: &[u8]) -> impl Iterator<Item = Cow<'_, str>> {
+    body.split(|&byte| byte == 0).map(String::from_utf8_lossy)
 }

@@ -7,8 +7,8 @@ use postgres_protocol::authentication::sasl::{
 };
 use postgres_protocol::message::frontend;
 
-use super::connection::strings;
-use super::{Address, Connection, Error, Purpose};
+use super::error::strings;
+use super::{Address, Connection, Error};
 
 // The kinds of authentication message.
 const OK: u32 = 0;
@@ -17,6 +17,14 @@ const MD5: u32 = 5;
 const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::follow::source) enum Purpose {
+    Primary,
+    /// Logical replication from the primary.
+    Replication,
+    Standby,
+}
 
 pub(super) struct Login<'a> {
     pub(super) address: &'a Address,

@@ -23,9 +23,9 @@ mod tests;
 mod tls;
 
 pub(super) use self::address::Address;
-pub(super) use self::connect::Purpose;
 pub(super) use self::connection::{Connection, Row};
 pub(super) use self::error::Error;
+pub(super) use self::login::Purpose;
 
 /// Fuzz target: parses any bytes as a URL, `.pgpass`, a certificate and a server's messages.
 pub(super) fn fuzz(bytes: &[u8]) {

@@ -110,7 +110,7 @@ fn variables_supply_only_the_missing_parts() {
     let address = parse("postgres://v@i:2?sslmode=disable&options=-c+b=2", &variables).unwrap();
     assert_eq!((&*address.name, address.ssl_mode()), ("i:2/v", "disable"));
     assert_eq!(address.get("options"), Some("-c a=1 -c b=2"));
-    assert!(parse("postgres://h", &[("PGSSLMODE", "on")]).unwrap_err().contains("PGSSLMODE"));
+    assert_eq!(parse("postgres://h", &[("PGSSLMODE", "on")]).unwrap().ssl_mode(), "prefer");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::follow::feed::{Fault, step};
 use crate::follow::random_id;
 use crate::follow::session::{COMMAND_TIMEOUT, SUBSCRIPTION_WAITS};
 use crate::follow::source::client::Purpose;
-use crate::follow::source::feed::Rows;
+use crate::follow::source::rows::Rows;
 use crate::follow::source::server::Server;
 
 /// Creating a slot waits for open transactions. After this long, the follower starts again.
