@@ -67,7 +67,6 @@ struct Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    #[clippy::msrv = "1.94"]
     fn new(value: &'a Stored, now: u64) -> Self {
         let ttl = value.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(NEVER));
         let expires_at = ttl.map_or(NEVER, |ttl| now.saturating_add(ttl));
