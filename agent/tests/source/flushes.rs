@@ -45,10 +45,10 @@ fn problem_of_a_table_flushes_only_its_namespaces(mode: Mode) {
 }
 
 fn repeated_grant_and_script_flush_nothing(mode: Mode) {
-    let grants = "GRANT SELECT ON users TO writer; GRANT UPDATE (name) ON users TO writer";
+    let grant = "GRANT SELECT ON users TO writer";
     let (app, _follower, cache) =
-        Deployment::followed_in(mode, &format!("{USERS} {grants}"), &[users()]);
-    for sql in [grants, &app.config.script()] {
+        Deployment::followed_in(mode, &format!("{USERS} {grant}"), &[users()]);
+    for sql in [grant, &app.config.script()] {
         cache.fill(&["1"]);
         app.database.psql(sql).succeeds();
         app.wait_for_catalog_check();

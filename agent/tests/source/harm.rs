@@ -150,23 +150,31 @@ fn killed_and_frozen_followers_leave_no_slot() {
     killed.kill();
     wait_for_slots(1, 0);
 
-    // The creation of a slot waits for this transaction.
-    let mut open = database.session("writer");
-    open.run("BEGIN; DELETE FROM users WHERE id = 3");
-    let killed = app.follower("killed-waiting");
-    wait_for_slots(1, 1);
+    // A follower waits for older transactions without a slot, and its slot for newer ones.
+    let start_waiting = |name, ready| {
+        let [mut older, mut newer] = [(); 2].map(|()| database.session("writer"));
+        let start = older.run("BEGIN; DELETE FROM users WHERE id = 3; SELECT now()");
+        let follower = app.follower(name);
+        database.wait_for(&format!(
+            "bool_or(query ~ 'pg_snapshot_xmin' AND query_start > '{start}')
+             FROM pg_stat_activity WHERE usename = 'follower'"
+        ));
+        wait_for_slots(ready, 0);
+        newer.run("BEGIN; UPDATE users SET name = 'a' WHERE id = 2");
+        older.run("ROLLBACK");
+        wait_for_slots(ready, 1);
+        (follower, newer)
+    };
+    let (killed, open) = start_waiting("killed-waiting", 1);
     killed.kill();
     wait_for_slots(1, 0);
+    drop(open);
 
     // One follower freezes in each state: with an unread slot, waiting for one, and streaming.
-    let idle = app.follower("idle");
-    wait_for_slots(1, 1);
+    let (idle, open) = start_waiting("idle", 1);
     idle.pause();
-    open.run("COMMIT");
-    wait_for_slots(2, 0);
-    open.run("BEGIN; DELETE FROM users WHERE id = 2");
-    let waiting = app.follower("waiting");
-    wait_for_slots(2, 1);
+    drop(open);
+    let (waiting, mut open) = start_waiting("waiting", 2);
     waiting.pause();
     streaming.pause();
     let mut session = database.session("weft");

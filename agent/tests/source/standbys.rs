@@ -57,9 +57,12 @@ fn rows_and_flushes_are_repeated_once(mode: Mode) {
     let restart = records(&app.mesh, "users", || {
         cache.loses(&["1"], || standby.server.restart());
         app.settle(&follower);
+        standby.pause_replay();
+        app.resume_and_wait_for_repeats(&standby);
     });
+    // The flush is repeated like any other, because the standby may have gone back in time.
     let restart = Vec::from_iter(restart.iter().map(|record| (record.kind, record.soft)));
-    assert_eq!(restart, [(RecordKind::Namespace, true)]);
+    assert_eq!(restart, [(RecordKind::Namespace, true); 2]);
 }
 
 fn dead_standby_delays_no_other_and_is_reported(mode: Mode) {

@@ -1,5 +1,6 @@
 //! An application that keeps every user and every team's member list cached.
 
+use std::sync::LazyLock;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 
 use weft::{Cache, EntryOptions, Mesh};
@@ -34,30 +35,31 @@ impl Reader {
     /// Waits until every entry is cached and equals the database.
     pub(super) fn assert_converges(&self, database: &Database) {
         let mut session = database.session("writer");
-        for (key, sql, _) in entries() {
-            let expected = Some(session.run(&sql));
-            let description = format!("{key} goes from {:?} to {expected:?}", self.cache.get(&key));
+        for (key, sql, _) in &*ENTRIES {
+            let expected = Some(session.run(sql));
+            let description = format!("{key} goes from {:?} to {expected:?}", self.cache.get(key));
             // A follower takes up to 35 s to notice a promotion.
-            wait_until(&description, 2 * TIMEOUT, || self.cache.get(&key) == expected);
+            wait_until(&description, 2 * TIMEOUT, || self.cache.get(key) == expected);
         }
     }
 }
 
 fn reload(cache: &Cache<String>, session: &mut Session) -> sqlx::Result<()> {
-    for (key, sql, options) in entries().filter(|(key, ..)| cache.get(key).is_none()) {
+    for (key, sql, options) in ENTRIES.iter().filter(|(key, ..)| cache.get(key).is_none()) {
         let reservation = cache.reserve(key);
-        reservation.fill_with_options(session.try_run(&sql)?, &options);
+        reservation.fill_with_options(session.try_run(sql)?, options);
     }
     Ok(())
 }
 
-/// Returns each entry's key, query and tag. An absent row is cached as an empty string.
-fn entries() -> impl Iterator<Item = (String, String, EntryOptions)> {
+/// Each entry's key, query and tag. An absent row is cached as an empty string.
+static ENTRIES: LazyLock<Vec<(String, String, EntryOptions)>> = LazyLock::new(|| {
     let select = "SELECT string_agg(users::text, '' ORDER BY id) FROM users WHERE";
     let users =
         IDS.map(move |id| (id.to_string(), format!("{select} id = {id}"), EntryOptions::new()));
-    users.chain(TEAMS.map(move |team| {
+    let teams = TEAMS.map(move |team| {
         let options = EntryOptions::new().tag(format!("team:{team}"));
         (format!("members-{team}"), format!("{select} team = {team}"), options)
-    }))
-}
+    });
+    users.chain(teams).collect()
+});

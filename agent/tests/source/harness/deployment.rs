@@ -5,14 +5,10 @@
 
 use std::cell::Cell;
 
-use sqlx::postgres::PgListener;
-use tokio::time::timeout;
 use weft::Mesh;
 use weft_test_support::wait_until;
 
-use super::{
-    Config, Database, Entries, Mode, block_on, is_publisher, join, table, wait_for_recovery,
-};
+use super::{Config, Database, Entries, Mode, is_publisher, join, table, wait_for_recovery};
 use crate::agents::Agent;
 use crate::support::TIMEOUT;
 
@@ -27,7 +23,7 @@ const BARRIERS: &str = "CREATE TABLE row_barrier (id int); CREATE TABLE catalog_
 const UNTOUCHED: &str = "#untouched";
 
 /// Two suffice. The others allow for probes, and for the standby's first check of the catalog.
-const HEARTBEATS_UNTIL_CHECKPOINT: usize = 6;
+const HEARTBEATS_UNTIL_CHECKPOINT: usize = 7;
 
 /// Returns the mapping of [`USERS`].
 pub(crate) fn users() -> String {
@@ -107,31 +103,14 @@ impl Deployment {
 
     /// Waits until a second follower has received a checkpoint, after which its buffer has no gap.
     pub(crate) fn wait_for_checkpoint(&self) {
-        let database = &self.database;
-        if self.mode == Mode::Log {
-            database.wait_for("count(confirmed_flush_lsn) = 2 FROM pg_replication_slots");
-            let mut session = database.session("weft");
-            session.run("SELECT pg_create_logical_replication_slot('own', 'test_decoding', true)");
-            let query = format!(
-                "SELECT count(*) >= {HEARTBEATS_UNTIL_CHECKPOINT}
-                 FROM pg_logical_slot_peek_changes('own', NULL, NULL) WHERE data ~ '^message'"
-            );
-            return wait_until("heartbeats arrive", TIMEOUT, || session.run(&query) == "t");
-        }
-        let listeners = "FROM pg_stat_activity WHERE state = 'idle' AND query LIKE 'LISTEN%'";
-        database.wait_for(&format!("count(*) = 2 {listeners}"));
-        let channel =
-            database.admin(&format!("SELECT substring(query FROM 'weft:[0-9a-f]+') {listeners}"));
-        block_on(async {
-            let mut listener = PgListener::connect(&database.url("writer")).await.expect("connect");
-            listener.listen(&channel).await.expect("listen");
-            for _ in 0..HEARTBEATS_UNTIL_CHECKPOINT {
-                timeout(TIMEOUT, listener.recv())
-                    .await
-                    .expect("a heartbeat")
-                    .expect("a connection");
-            }
+        self.database.wait_for(match self.mode {
+            Mode::Notify => "count(*) >= 4 FROM pg_stat_activity WHERE usename = 'follower'",
+            Mode::Log => "count(confirmed_flush_lsn) = 2 FROM pg_replication_slots",
         });
+        // Each heartbeat takes a transaction ID, and the application is idle.
+        let next = "pg_snapshot_xmax(pg_current_snapshot())::text::bigint";
+        let start = self.database.admin(&format!("SELECT {next}"));
+        self.database.wait_for(&format!("{next} >= {start} + {HEARTBEATS_UNTIL_CHECKPOINT}"));
     }
 
     /// Resumes the replay of a paused standby, and waits for all of its repeats.
