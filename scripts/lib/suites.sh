@@ -66,10 +66,11 @@ build_servers() {
 }
 test_servers() {
   step "servers: unit tests" nextest_run units 'all()'
-  step "servers" nextest_run servers 'all()'
-  # These five mostly wait for timers, so they all run at once.
+  step "servers" nextest_run servers 'not binary(source)'
+  # These use a core for under a fifth of their time.
+  step "servers: source" nextest_run servers 'binary(source)' --test-threads 8
   POSTGRES_BIN=$(realpath target/tools/postgres-18/bin) step "servers: convergence on PostgreSQL 18" \
-    nextest_run servers 'binary(source) and test(/^convergence::/)' --test-threads 5
+    nextest_run servers 'binary(source) and test(/^convergence::/)' --test-threads 8
 }
 
 tools[compat]="cargo-nextest postgres redis-server"

@@ -140,10 +140,13 @@ fn killed_and_frozen_followers_leave_no_slot() {
     let (app, streaming, cache) = Deployment::followed_in(Mode::Log, USERS, &[users()]);
     let database = &app.database;
     let wait_for_slots = |ready: u32, waiting: u32| {
-        database.wait_for(&format!(
-            "count(confirmed_flush_lsn) = {ready} AND count(*) = {ready} + {waiting}
+        let query = format!(
+            "SELECT count(confirmed_flush_lsn) = {ready} AND count(*) = {ready} + {waiting}
              FROM pg_replication_slots WHERE temporary AND slot_name ~ '^weft_'"
-        ));
+        );
+        let mut session = database.session("weft");
+        // After 30 s, the timeouts for frozen followers would remove a killed one's slot too.
+        wait_until(&query, TIMEOUT * 2 / 3, || session.run(&query) == "t");
     };
     let killed = app.follower("killed");
     wait_for_slots(2, 0);

@@ -36,6 +36,35 @@ fn check_names_each_missing_setting_and_privilege() {
 }
 
 #[test]
+fn follower_without_a_slot_flushes_only_while_no_other_listens() {
+    let mut app = Deployment::new_in(Mode::Log, USERS, &[users()]);
+    app.database.restart_with(&["max_replication_slots = 2"]);
+    let (cache, first) = (Entries::new(&app.mesh, "users"), app.follower("first"));
+    app.settle(&first);
+    let (mut open, mut holder) = (app.database.session("writer"), app.database.session("weft"));
+    cache.fill(&["2"]);
+    open.run("BEGIN; DELETE FROM users WHERE id = 3");
+    let waiting = app.follower("waiting");
+    wait_for_failure(&waiting, &["slot", "transactions"]);
+    holder.run("SELECT pg_create_physical_replication_slot('last', false, true)");
+    let refused = app.follower("refused");
+    wait_for_failure(&refused, &["max_replication_slots"]);
+    // Each takes a second, so together they span the first two flushes of a fault.
+    (0..8).for_each(|_| app.wait_for_catalog_check());
+    app.assert_follows_users(&cache);
+    assert!(cache.has("2"));
+
+    first.kill();
+    for _ in 0..2 {
+        cache.wait_for_flush();
+    }
+    refused.kill();
+    cache.loses(&["3"], || open.run("COMMIT"));
+    app.settle(&waiting);
+    app.assert_follows_users(&cache);
+}
+
+#[test]
 fn dropped_publication_is_reported_until_the_script_restores_it() {
     let (app, follower, cache) = Deployment::followed_in(Mode::Log, USERS, &[users()]);
     app.database.admin("DROP PUBLICATION weft_source");

@@ -2,14 +2,17 @@
 
 use std::sync::LazyLock;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::time::Duration;
 
 use weft::{Cache, EntryOptions, Mesh};
 use weft_test_support::wait_until;
 
 use super::writer::{IDS, TEAMS};
-use crate::agents::POLL_INTERVAL;
 use crate::harness::{Database, Session};
 use crate::support::TIMEOUT;
+
+/// Each round looks up every entry, which is most of these tests' CPU time.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reloads missing entries on a thread, until it is dropped.
 pub(super) struct Reader {
