@@ -64,9 +64,10 @@ pub(super) async fn measure(settings: &[Setting], rounds: usize, seconds: i32) -
             let (share, times) = (rate / medians[0], rate / medians[1]);
             let followed = format!("{share:.2} | {times:.1} | {flushes} | {backlog_millis}");
             let followed = if at == 0 { " |  |  | " } else { &followed };
-            let goal = target.filter(|_| at == 2).map_or(" | ".to_owned(), |target| {
-                format!("{target} times | {}", verdict(times >= target && *flushes == 0))
-            });
+            let goal = target.filter(|_| at == 2).map_or_else(
+                || " | ".to_owned(),
+                |target| format!("{target} times | {}", verdict(times >= target && *flushes == 0)),
+            );
             writeln!(
                 text,
                 "| {name}, {clients} {noun}, {disk} | {rate:.0} | {min:.0} to {max:.0} \

@@ -86,18 +86,9 @@ impl Repeats {
             return;
         }
         self.weight += weight(invalidation);
-        match (self.queue.back_mut(), invalidation) {
-            (
-                Some(Repeat {
-                    invalidation: Invalidation::Changes(batch),
-                    position: Position::Unknown,
-                    ..
-                }),
-                Invalidation::Changes(changes),
-            ) if batch.len() + changes.len() <= BATCH_CHANGES_MAX => {
-                batch.extend_from_slice(changes);
-            }
-            _ => self.append(invalidation.clone(), self.standbys),
+        let open = self.queue.back_mut().filter(|it| it.position == Position::Unknown);
+        if !open.is_some_and(|it| merge(&mut it.invalidation, invalidation)) {
+            self.append(invalidation.clone(), self.standbys);
         }
         if self.weight > self.weight_max {
             self.shed();
@@ -119,12 +110,23 @@ impl Repeats {
         self.checkpoint
     }
 
-    /// Returns the oldest repeat that is due.
+    /// Returns the oldest repeats that are due. They share a batch, so that the backlog of a long
+    /// pause does not delay new changes.
     pub(super) fn next(&mut self) -> Option<Invalidation> {
-        self.due = self.due.checked_sub(1)?;
-        let repeat = self.queue.iter_mut().find(|it| it.is_due)?;
-        repeat.is_due = false;
-        Some(repeat.invalidation.clone())
+        let mut next: Option<Invalidation> = None;
+        for repeat in self.queue.iter_mut().filter(|it| it.is_due).take(self.due) {
+            match &mut next {
+                None => next = Some(repeat.invalidation.clone()),
+                Some(batch) => {
+                    if !merge(batch, &repeat.invalidation) {
+                        break;
+                    }
+                }
+            }
+            repeat.is_due = false;
+            self.due -= 1;
+        }
+        next
     }
 
     fn append(&mut self, invalidation: Invalidation, waiting: Standbys) {
@@ -155,6 +157,19 @@ impl Repeats {
         });
         self.append(Invalidation::CatchUp, slowest);
         self.weight = self.queue.iter().map(|it| weight(&it.invalidation)).sum();
+    }
+}
+
+/// Adds `other` to `batch`, and returns whether that was possible.
+fn merge(batch: &mut Invalidation, other: &Invalidation) -> bool {
+    match (batch, other) {
+        (Invalidation::Changes(batch), Invalidation::Changes(other))
+            if batch.len() + other.len() <= BATCH_CHANGES_MAX =>
+        {
+            batch.extend_from_slice(other);
+            true
+        }
+        _ => false,
     }
 }
 

@@ -392,6 +392,20 @@ fn repeats_flush_a_replica_that_always_lags_beyond_their_limit() {
 }
 
 #[test]
+fn repeats_of_a_long_pause_share_batches() {
+    let mut repeats = Repeats::new(1, BufferLimits::DEFAULT.events);
+    let change = Change { target: 0, kind: ChangeKind::Key, text: Vec::new() };
+    for position in 0..2 * BATCH_CHANGES_MAX {
+        repeats.push(&Invalidation::Changes(vec![change.clone()]));
+        repeats.request_position();
+        repeats.set_position(position as u64);
+    }
+    repeats.set_replayed(&[u64::MAX]);
+    let batch = Invalidation::Changes(vec![change; BATCH_CHANGES_MAX]);
+    assert!(std::iter::from_fn(|| repeats.next()).eq([batch.clone(), batch]));
+}
+
+#[test]
 fn heartbeat_text_matches_the_released_format() {
     let heartbeat = Heartbeat { sender: 0xbeef, number: 17, checkpoint: 16, is_isolated: true };
     assert_eq!(heartbeat.encode(), "beef 17 16 1");

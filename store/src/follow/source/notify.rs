@@ -13,14 +13,17 @@ use crate::follow::feed::{Fault, FaultKind, Message};
 const QUEUE_USAGE_MAX: f64 = 0.4;
 const _: () = assert!(QUEUE_USAGE_MAX > super::function::QUEUE_USAGE_MAX);
 
+/// The first makes the server disconnect a frozen listener, which would keep the queue from
+/// draining. The second is needed because a listener is always idle.
+const LISTENER_SETTINGS: &str = "SET tcp_user_timeout = '30s'; SET idle_session_timeout = 0";
+
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 pub(super) async fn subscribe(feed: &Rows) -> Result<(Notifier, Notifications), Fault> {
     let mut server = feed.open(Purpose::Primary).await?;
     let channels = feed.source.mapping.triggers.iter().map(|it| &it.name).chain([&feed.heartbeats]);
     let listen = Vec::from_iter(channels.map(|it| format!("LISTEN {}", identifier(it))));
-    // A listener is always idle.
-    server.query("SET idle_session_timeout = 0").await?;
+    server.query(LISTENER_SETTINGS).await?;
     server.connection.query(&listen.join("; ")).await?;
     let (sender, blocked) = mpsc::channel(1);
     Ok((Notifier { blocked: sender }, Notifications { server, feed: feed.clone(), blocked }))

@@ -110,7 +110,11 @@ pub fn drop_script() -> String {
         after: "
   DROP SCHEMA IF EXISTS weft_source CASCADE;
   IF EXISTS (SELECT FROM pg_publication WHERE pubname = 'weft_source') THEN
-    DROP PUBLICATION weft_source;
+    BEGIN
+      DROP PUBLICATION weft_source;
+    EXCEPTION WHEN insufficient_privilege THEN
+      RAISE NOTICE 'another role owns the empty publication weft_source; drop it as that role';
+    END;
   END IF;",
     }
     .render()
@@ -135,6 +139,8 @@ impl Script<'_> {
     ///   cancel an autovacuum.
     /// - A session looks for a deadlock once, after `deadlock_timeout`, and aborts itself if there is
     ///   one. An attempt is shorter than that, and does not start if a session is about to look.
+    /// - A migration that already blocks other sessions may be what the lock's holder is waiting for,
+    ///   so it soon gives up.
     /// - The owner of the schema may drop a trigger from a table that it may not lock.
     fn render(&self) -> String {
         let Self { title, variables, before, work, lock_mode, after } = self;
@@ -149,6 +155,11 @@ DECLARE{variables}
   deadline timestamptz;
   own_timeout text := current_setting('lock_timeout');
   deadlock interval := current_setting('deadlock_timeout');
+  started timestamptz := clock_timestamp();
+  is_blocking boolean;
+  sees_locks boolean := has_table_privilege('pg_locks', 'SELECT')
+    AND has_function_privilege('pg_lock_status()', 'EXECUTE')
+    AND has_function_privilege('pg_blocking_pids(int)', 'EXECUTE');
 BEGIN{before}
   BEGIN
     EXECUTE 'DO ''BEGIN COMMIT; END''';
@@ -184,6 +195,7 @@ BEGIN{before}
           -- Each attempt blocks the tables for 100 ms, or for up to 500 ms after many failures.
           deadline := clock_timestamp() + least(interval '10 ms' * greatest(10, attempt - 10),
             interval '500 ms', deadlock / 2, nullif(own_timeout, '0')::interval / 2);
+          CONTINUE WHEN NOT sees_locks;
           IF EXISTS (SELECT FROM pg_locks WHERE waitstart + deadlock
             BETWEEN clock_timestamp() - deadlock / 10 AND deadline + deadlock / 10)
           THEN
@@ -193,7 +205,14 @@ BEGIN{before}
         EXECUTE step.commands;
         EXIT;
       EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
-        IF clock_timestamp() > statement_timestamp() + interval '10 min' THEN
+        is_blocking := NOT can_commit;
+        IF is_blocking AND sees_locks THEN
+          is_blocking := EXISTS (SELECT FROM pg_locks
+            WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)));
+        END IF;
+        IF clock_timestamp() - started > (CASE WHEN is_blocking
+          THEN coalesce(nullif(own_timeout, '0'), '3 s') ELSE '10 min' END)::interval
+        THEN
           RAISE EXCEPTION USING MESSAGE = concat('cannot lock ', member, ' for a moment; end its ',
             'long transactions (see xact_start in pg_stat_activity), and run this script again, ',
             'outside a transaction');
@@ -201,7 +220,8 @@ BEGIN{before}
           RAISE NOTICE USING MESSAGE = concat('waiting for the transactions that use ', member);
         END IF;
       END;
-      PERFORM pg_sleep(least(attempt * 0.02, 2) * (0.5 + random()));
+      PERFORM pg_sleep(least(attempt * 0.02, CASE WHEN can_commit THEN 2 ELSE 0.5 END)
+        * (0.5 + random()));
     END LOOP;
     PERFORM set_config('lock_timeout', own_timeout, true);
     IF can_commit THEN

@@ -2,16 +2,16 @@
 
 use std::str::FromStr;
 
-use super::client::{Address, Connection, Error, Purpose, Row};
+use super::client::{Address, Connection, Error, INSUFFICIENT_PRIVILEGE, Purpose, Row};
 use super::name::literal;
 use crate::follow::feed::{Fault, FaultKind};
 
 const SERVER_VERSION_MIN: u32 = 14;
 
-/// Makes the server notice a client that is gone, or too frozen to read. These are harmless if a
-/// pooler gives the connection to the application, unlike the settings that are `LOCAL` here.
-const KEEPALIVES: &str = "SET tcp_user_timeout = '30s'; SET tcp_keepalives_idle = 10; \
-    SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 4";
+/// Makes the server notice a client that is gone. These are harmless if a pooler gives the
+/// connection to the application, unlike the settings that are `LOCAL` here.
+const KEEPALIVES: &str =
+    "SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 4";
 
 /// Less than the follower's own deadline, after which the server's process would keep waiting.
 const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '2s'";
@@ -60,7 +60,15 @@ impl Server {
 
     /// Returns the first column.
     pub(super) async fn texts(&mut self, sql: &str) -> Result<Vec<String>, Fault> {
-        Ok(self.query(sql).await?.into_iter().filter_map(|it| it.into_iter().next()?).collect())
+        Ok(first_column(self.query(sql).await?))
+    }
+
+    /// Like `texts`, but returns nothing if a hardened server does not allow the query.
+    pub(super) async fn texts_if_allowed(&mut self, sql: &str) -> Result<Vec<String>, Fault> {
+        match self.query(sql).await {
+            Err(error) if error.code == INSUFFICIENT_PRIVILEGE => Ok(Vec::new()),
+            rows => Ok(first_column(rows?)),
+        }
     }
 
     /// Fails while the server still runs a statement that this follower has abandoned, as it does
@@ -71,13 +79,17 @@ impl Server {
              AND starts_with(query, {}) AND pid <> pg_backend_pid()",
             literal(&self.mark)
         );
-        self.texts(&query).await?.first().map_or(Ok(()), |process| {
+        self.texts_if_allowed(&query).await?.first().map_or(Ok(()), |process| {
             Err(Fault::connection(format_args!(
                 "process {process} has not finished an earlier statement; see its `wait_event` in \
                  pg_stat_activity"
             )))
         })
     }
+}
+
+fn first_column(rows: Vec<Row>) -> Vec<String> {
+    rows.into_iter().filter_map(|row| row.into_iter().next()?).collect()
 }
 
 pub(super) fn columns<const N: usize>(row: Row) -> [Option<String>; N] {

@@ -19,8 +19,10 @@ use crate::follow::session::{COMMAND_TIMEOUT, REPLAY_INTERVAL};
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A promoted standby has no position. A standby's snapshot is of no use here, because it can show
-/// an open transaction as visible.
-const POSITION: &str = "SELECT pg_postmaster_start_time(),
+/// an open transaction as visible. Recovery from a crashed backend keeps the start time, but resets
+/// the statistics.
+const POSITION: &str =
+    "SELECT concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()),
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() - '0/0' END";
 const PROMOTED: u64 = u64::MAX;
 

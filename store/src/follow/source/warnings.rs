@@ -55,7 +55,7 @@ pub(super) async fn collations(
     let queries = mapping.triggers.iter().map(|trigger| {
         columns(trigger, trigger.columns.iter().map(String::as_str), CONDITION, PROBLEM)
     });
-    server.texts(&format!("{SETTINGS} {}", String::from_iter(queries))).await
+    server.texts_if_allowed(&format!("{SETTINGS} {}", String::from_iter(queries))).await
 }
 
 /// Returns a query that formats `problem` with each column that meets `condition`, and the table.

@@ -7,6 +7,7 @@ use crate::follow::feed::{Fault, FaultKind};
 
 /// The SQLSTATE of a server that is starting up or shutting down.
 const CANNOT_CONNECT_NOW: &str = "57P03";
+pub(in crate::follow::source) const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
 #[derive(Debug)]
 pub(in crate::follow::source) struct Error {
@@ -31,7 +32,9 @@ impl Error {
     pub(super) fn from_server(body: &[u8]) -> Self {
         let field = |tag| strings(body).find_map(|it| it.strip_prefix(tag).map(str::to_owned));
         let [code, cause] = ['C', 'M'].map(|tag| field(tag).unwrap_or_default());
-        Self { is_down: code == CANNOT_CONNECT_NOW, code, cause, remedy: "" }
+        let remedy =
+            if code == INSUFFICIENT_PRIVILEGE { "grant the role that privilege" } else { "" };
+        Self { is_down: code == CANNOT_CONNECT_NOW, code, cause, remedy }
     }
 }
 

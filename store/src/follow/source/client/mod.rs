@@ -24,7 +24,7 @@ mod tls;
 
 pub(super) use self::address::Address;
 pub(super) use self::connection::{Connection, Row};
-pub(super) use self::error::Error;
+pub(super) use self::error::{Error, INSUFFICIENT_PRIVILEGE};
 pub(super) use self::login::Purpose;
 
 /// Fuzz target: parses any bytes as a URL, `.pgpass`, a certificate and a server's messages.

@@ -15,9 +15,11 @@ use crate::follow::source::rows::Rows;
 use crate::follow::source::server::Server;
 
 /// Creating a slot waits for open transactions. After this long, the follower starts again.
-pub(in crate::follow::source) const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(600);
+pub(in crate::follow::source) const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// How long a new slot may wait for transactions, if no long one was open before.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same otherwise. A follower that freezes during the wait keeps its slot for this long.
+const CREATION_TIMEOUT_MAX: Duration = Duration::from_secs(900);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// The first two end the session of a frozen follower.
@@ -81,12 +83,13 @@ impl Slot {
         // A slot that waited for these would retain the log for as long as they last.
         let start = Instant::now();
         wait_for_open_transactions(control).await?;
-        // Where long transactions overlap, the slot needs more time.
-        let limit = CREATION_TIMEOUT + 2 * start.elapsed();
+        // Where long transactions overlap, the server waits for two more generations of them.
+        let limit = (CREATION_TIMEOUT + 3 * start.elapsed()).min(CREATION_TIMEOUT_MAX);
 
         let connect = feed.open(Purpose::Replication);
         let mut stream = step("connect", feed.source.address.timeout(), connect).await?;
-        let name = format!("weft_{:016x}", random_id());
+        let slot = Self { name: format!("weft_{:016x}", random_id()), position: Arc::default() };
+        let name = &slot.name;
         let creation = async {
             stream.query(SETTINGS).await?;
             let _ = stream.query(CONNECTION_CHECK).await;
@@ -106,10 +109,20 @@ impl Slot {
                 "START_REPLICATION SLOT {name} LOGICAL 0/0 (proto_version '2', \
                  publication_names 'weft_source', messages 'true', streaming 'on')"
             );
-            Ok(stream.connection.start_copy(&start).await?)
+            stream.connection.start_copy(&start).await.map_err(Fault::from)
         };
-        step("create a slot", limit + COMMAND_TIMEOUT, creation).await?;
-        Ok((Self { name, position: Arc::default() }, stream))
+        // These also end the wait if the server stops responding.
+        let checks = async {
+            loop {
+                sleep(POLL_INTERVAL_MAX).await;
+                step("check the slot", COMMAND_TIMEOUT, slot.check(control, 0)).await?;
+            }
+        };
+        tokio::select! {
+            result = step("create a slot", limit * 2, creation) => result?,
+            failed = checks => return failed,
+        }
+        Ok((slot, stream))
     }
 
     /// Fails if the slot could harm the server. Returns a problem if it has not reached `position`.
