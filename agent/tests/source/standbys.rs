@@ -28,14 +28,22 @@ fn start<const N: usize>(mode: Mode) -> (Deployment, [Database; N], Agent, Entri
     app.config.check().succeeds();
     let (cache, follower) = (Entries::new(&app.mesh, "users"), app.follower("first"));
     app.settle(&follower);
+    wait_for_repeats(&app, &standbys);
     (app, standbys, follower, cache)
+}
+
+fn wait_for_repeats(app: &Deployment, standbys: &[Database]) {
+    for standby in standbys {
+        // Another standby's repeat must not pass for this one's.
+        standbys.iter().for_each(Database::pause_replay);
+        app.resume_and_wait_for_repeats(standby);
+        standbys.iter().for_each(Database::resume_replay);
+    }
 }
 
 fn rows_and_flushes_are_repeated_once(mode: Mode) {
     let (app, [mut standby], follower, cache) = start(mode);
     let update = |id| app.database.write(&format!("UPDATE users SET name = 'a' WHERE id = {id}"));
-    standby.pause_replay();
-    app.resume_and_wait_for_repeats(&standby);
     let rows = records(&app.mesh, "users", || {
         (1..=20).for_each(update);
         standby.pause_replay();
@@ -57,8 +65,7 @@ fn rows_and_flushes_are_repeated_once(mode: Mode) {
     let restart = records(&app.mesh, "users", || {
         cache.loses(&["1"], || standby.server.restart());
         app.settle(&follower);
-        standby.pause_replay();
-        app.resume_and_wait_for_repeats(&standby);
+        wait_for_repeats(&app, std::slice::from_ref(&standby));
     });
     // The flush is repeated like any other, because the standby may have gone back in time.
     let restart = Vec::from_iter(restart.iter().map(|record| (record.kind, record.soft)));
@@ -68,18 +75,18 @@ fn rows_and_flushes_are_repeated_once(mode: Mode) {
 fn dead_standby_delays_no_other_and_is_reported(mode: Mode) {
     let (app, [mut dead, slow], follower, cache) = start(mode);
     let [dead_addr, slow_addr] = [&dead, &slow].map(|it| it.server.addr().to_string());
+    slow.pause_replay();
+    app.database.write("DELETE FROM users WHERE id = 2");
+    wait_for_failure(&follower, &["standby", &slow_addr]);
+    app.invalidates(&cache, &["2"], || slow.resume_replay());
+    wait_for_recovery(&follower);
+
     dead.server.crash();
     slow.pause_replay();
     cache.loses(&["1"], || app.database.write("DELETE FROM users WHERE id = 1"));
     wait_for_failure(&follower, &["standby", &dead_addr]);
     app.invalidates(&cache, &["1"], || slow.resume_replay());
-
     cache.loses(&["1"], || dead.server.restart());
-    wait_for_recovery(&follower);
-    slow.pause_replay();
-    app.database.write("DELETE FROM users WHERE id = 2");
-    wait_for_failure(&follower, &["standby", &slow_addr]);
-    app.invalidates(&cache, &["2"], || slow.resume_replay());
     wait_for_recovery(&follower);
 }
 
