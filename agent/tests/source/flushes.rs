@@ -59,7 +59,8 @@ fn repeated_grant_and_script_flush_nothing(mode: Mode) {
 #[test]
 fn nondeterministic_collation_of_a_key_is_a_warning() {
     let schema = "
-        CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE COLLATION caseless
+            (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
         CREATE TABLE users (email text COLLATE caseless, name text COLLATE caseless, city text)";
     let app = Deployment::new(schema, &[table("users", "users", &["{email}", "{city}"], &[])]);
     let outcome = app.config.check();

@@ -53,7 +53,7 @@ fn messages_of_other_programs_are_ignored() {
     for is_transactional in [true, false] {
         app.invalidates(&cache, &["1"], || {
             app.database.write(&format!(
-                r"SELECT pg_logical_emit_message({is_transactional}, 'outbox', repeat('x', 20000000)),
+                r"SELECT pg_logical_emit_message({is_transactional}, 'app', repeat('x', 20000000)),
                     pg_logical_emit_message({is_transactional}, '', '\xff00'::bytea);
                   UPDATE users SET name = 'a' WHERE id = 1"
             ));
