@@ -4,7 +4,10 @@ use std::thread;
 
 use weft_test_support::wait_until;
 
-use crate::harness::{Config, Database, Deployment, Mode, USERS, in_both_modes, table, users};
+use crate::harness::{
+    Config, Database, Deployment, Entries, Mode, USERS, in_both_modes, table, users,
+    wait_for_failure,
+};
 use crate::support::TIMEOUT;
 
 in_both_modes!(
@@ -75,6 +78,52 @@ fn under_load(database: &Database, action: impl FnOnce() + Send) {
             }
         });
     });
+}
+
+#[test]
+fn migration_gives_up_if_it_blocks_the_transaction_that_it_waits_for() {
+    let database = Database::start(&format!("{USERS} {ORDERS}"));
+    let script = Config::new(&database.url("follower"), &tables()).script();
+    let (mut application, mut migration) = (database.session("writer"), database.session("weft"));
+    application.run("BEGIN; UPDATE orders SET total = 1");
+    migration.run("BEGIN; SET LOCAL statement_timeout = '25s'; ALTER TABLE users ADD age int");
+    thread::scope(|scope| {
+        scope.spawn(|| application.run("UPDATE users SET name = 'a'; COMMIT"));
+        let error = migration.try_run(&script).unwrap_err().to_string();
+        assert!(error.contains("outside a transaction"), "{error}");
+    });
+}
+
+#[test]
+fn server_that_hides_its_activity_can_be_followed() {
+    let schema = format!(
+        "{USERS} ALTER TABLE users OWNER TO writer; GRANT CREATE ON DATABASE postgres TO writer;
+         REVOKE SELECT ON pg_stat_activity, pg_locks FROM PUBLIC; GRANT SELECT ON pg_locks TO follower"
+    );
+    let database = Database::start(&schema);
+    let config = Config::new(&database.url("follower"), &[users()]);
+    database.write(&config.script());
+    config.check().succeeds();
+    database.write(&config.removal());
+}
+
+#[test]
+fn slot_is_dropped_if_an_open_transaction_makes_it_retain_the_log() {
+    let mut app = Deployment::new_in(Mode::Log, USERS, &[users()]);
+    app.database.restart_with(&["max_wal_size = '32MB'", "min_wal_size = '32MB'"]);
+    let (cache, follower) = (Entries::new(&app.mesh, "users"), app.follower("first"));
+    app.settle(&follower);
+    let (mut open, mut filler) = (app.database.session("writer"), app.database.session("weft"));
+    open.run("BEGIN; DELETE FROM users WHERE id = 2");
+    // Each segment has 16 MiB.
+    for _ in 0..68 {
+        filler.run("SELECT pg_logical_emit_message(false, 'filler', ''), pg_switch_wal()");
+    }
+    wait_for_failure(&follower, &["slot", "transaction"]);
+    app.database.wait_for("count(*) = 0 FROM pg_replication_slots");
+    cache.loses(&["2"], || open.run("COMMIT"));
+    app.settle(&follower);
+    app.assert_follows_users(&cache);
 }
 
 fn script_locks_no_table_whose_trigger_is_correct(mode: Mode) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use weft::RecordKind;
 use weft_test_support::wait_until;
 
@@ -70,6 +71,17 @@ fn rows_and_flushes_are_repeated_once(mode: Mode) {
     // The flush is repeated like any other, because the standby may have gone back in time.
     let restart = Vec::from_iter(restart.iter().map(|record| (record.kind, record.soft)));
     assert_eq!(restart, [(RecordKind::Namespace, true); 2]);
+}
+
+#[test]
+fn crash_recovery_of_a_standby_flushes() {
+    let (app, [standby], _follower, cache) = start(Mode::Notify);
+    standby.pause_replay();
+    app.resume_and_wait_for_repeats(&standby);
+    let mut session = standby.session("weft");
+    let backend = Pid::from_raw(session.run("SELECT pg_backend_pid()").parse().unwrap()).unwrap();
+    // The postmaster survives, and reopens the standby at an earlier position.
+    cache.loses(&["no row's key"], || kill_process(backend, Signal::KILL).unwrap());
 }
 
 fn dead_standby_delays_no_other_and_is_reported(mode: Mode) {
