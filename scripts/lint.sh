@@ -63,6 +63,7 @@ check_features() {
   cargo clippy --locked -p weft-mesh --lib --features sim -- -D warnings
   cargo clippy --locked -p weft-agent --lib --no-default-features -- -D warnings
   cargo clippy --locked -p weft-agent --lib --no-default-features --features cli -- -D warnings
+  cargo clippy --locked -p weft-store --lib --features source-only -- -D warnings
   cargo clippy --locked -p weft-broker --lib -- -D warnings
   cargo clippy --locked -p weft-broker --lib --features redis -- -D warnings
 }
