@@ -150,7 +150,7 @@ for tool in "$@"; do
       [ ! -x "$tools/$tool/bin/initdb" ] || continue
       # Root runs the server as `nobody`, which cannot enter a checkout in root's home, for example.
       if [ "$(id -u)" = 0 ] && ! setpriv --reuid=65534 --regid=65534 --clear-groups test -x "$tools"; then
-        (umask 022 && tools=/opt/weft-tools && conda "$tool" postgresql=18)
+        (umask 022 && tools=/opt/weft-tools conda "$tool" postgresql=18)
         ln -sfn "/opt/weft-tools/$tool" "$tools/$tool"
       else
         conda "$tool" postgresql=18
