@@ -8,11 +8,17 @@ DECLARE
   step record;
   member regclass;
   refusal text;
+  remedy text;
   can_commit boolean;
   attempt integer;
   deadline timestamptz;
   own_timeout text := current_setting('lock_timeout');
   deadlock interval := current_setting('deadlock_timeout');
+  started timestamptz := clock_timestamp();
+  is_blocking boolean;
+  sees_locks boolean := has_table_privilege('pg_locks', 'SELECT')
+    AND has_function_privilege('pg_lock_status()', 'EXECUTE')
+    AND has_function_privilege('pg_blocking_pids(int)', 'EXECUTE');
 BEGIN
   SELECT array_agg(trigger_name), array_agg(root), array_agg(tree::text), min(problem)
   INTO names, roots, trees, failure FROM (
@@ -126,6 +132,8 @@ BEGIN
     COMMIT;
   EXCEPTION WHEN invalid_transaction_termination THEN can_commit := SQLERRM <> refusal;
   END;
+  remedy := CASE WHEN can_commit THEN 'end its long transactions (see xact_start in pg_stat_activity)'
+    ELSE 'run this script outside a transaction, where it locks one table at a time' END;
   FOR step IN
     SELECT array_agg(relation::regclass ORDER BY name, is_child) AS members,
       string_agg(command, '; ' ORDER BY name, is_child) AS commands
@@ -162,6 +170,7 @@ BEGIN
           -- Each attempt blocks the tables for 100 ms, or for up to 500 ms after many failures.
           deadline := clock_timestamp() + least(interval '10 ms' * greatest(10, attempt - 10),
             interval '500 ms', deadlock / 2, nullif(own_timeout, '0')::interval / 2);
+          CONTINUE WHEN NOT sees_locks;
           IF EXISTS (SELECT FROM pg_locks WHERE waitstart + deadlock
             BETWEEN clock_timestamp() - deadlock / 10 AND deadline + deadlock / 10)
           THEN
@@ -171,15 +180,21 @@ BEGIN
         EXECUTE step.commands;
         EXIT;
       EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
-        IF clock_timestamp() > statement_timestamp() + interval '10 min' THEN
-          RAISE EXCEPTION USING MESSAGE = concat('cannot lock ', member, ' for a moment; end its ',
-            'long transactions (see xact_start in pg_stat_activity), and run this script again, ',
-            'outside a transaction');
+        is_blocking := NOT can_commit;
+        IF is_blocking AND sees_locks THEN
+          is_blocking := EXISTS (SELECT FROM pg_locks
+            WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)));
+        END IF;
+        IF clock_timestamp() - started > (CASE WHEN is_blocking
+          THEN coalesce(nullif(own_timeout, '0'), '3 s') ELSE '10 min' END)::interval
+        THEN
+          RAISE EXCEPTION USING MESSAGE = concat('cannot lock ', member, '; ', remedy);
         ELSIF attempt = 20 THEN
-          RAISE NOTICE USING MESSAGE = concat('waiting for the transactions that use ', member);
+          RAISE NOTICE USING MESSAGE = concat('waiting to lock ', member, '; if this lasts, ', remedy);
         END IF;
       END;
-      PERFORM pg_sleep(least(attempt * 0.02, 2) * (0.5 + random()));
+      PERFORM pg_sleep(least(attempt * 0.02, CASE WHEN can_commit THEN 2 ELSE 0.5 END)
+        * (0.5 + random()));
     END LOOP;
     PERFORM set_config('lock_timeout', own_timeout, true);
     IF can_commit THEN

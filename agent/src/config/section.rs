@@ -102,6 +102,11 @@ impl Section<'_> {
         let typed = key.get_ref().to_ascii_lowercase().replace('_', "-");
         let hint = match spelling::closest(&typed, keys.iter().copied()) {
             Some(known) => format!("did you mean \"{known}\"?"),
+            None if header.contains('.') => format!(
+                "use {}, put a source's keys directly below its [[source]], and the agent's \
+                 settings above the first one",
+                keys.join(", ")
+            ),
             None => format!(
                 "use {}, and put the agent's settings above the first [[{}]]",
                 keys.join(", "),

@@ -49,6 +49,7 @@ fn two_phase_commit_and_unused_triggers_are_warnings() {
     let unused = app.database.trigger("users");
     let config =
         Config::new(&app.database.url("follower"), &[table("users", "users", &["{name}"], &[])]);
+    assert!(!config.check().stderr.contains("DROP"), "the file may be what is wrong");
     app.database.psql(&config.script()).succeeds();
     config.check().exits(0, &[&unused]);
 }

@@ -165,6 +165,9 @@ fn stalled_commit_causes_no_flush_and_no_more_connections(mode: Mode) {
             assert!(cache.has("1"), "a flush, or the invalidation of an invisible commit");
             session.run(has_lasted) == "t"
         });
+        if mode == Mode::Notify {
+            app.config.check().exits(1, &["stalled commit"]);
+        }
         database.wait_for(&format!("count(*) <= 2 * {stated} {connections}"));
         database.require_standbys("");
         for commit in commits {

@@ -84,6 +84,17 @@ fn crash_recovery_of_a_standby_flushes() {
     cache.loses(&["no row's key"], || kill_process(backend, Signal::KILL).unwrap());
 }
 
+#[test]
+fn promotion_beside_a_running_primary_is_reported_and_flushes() {
+    let (app, [standby], follower, cache) = start(Mode::Notify);
+    assert_eq!(standby.admin("SELECT pg_promote()"), "t");
+    wait_for_failure(&follower, &["promoted", &standby.server.addr().to_string()]);
+    app.config.check().exits(1, &["promoted"]);
+    for id in ["1", "2", "3"] {
+        cache.loses(&[id], || standby.write(&format!("DELETE FROM users WHERE id = {id}")));
+    }
+}
+
 fn dead_standby_delays_no_other_and_is_reported(mode: Mode) {
     let (app, [mut dead, slow], follower, cache) = start(mode);
     let [dead_addr, slow_addr] = [&dead, &slow].map(|it| it.server.addr().to_string());

@@ -96,10 +96,6 @@ pub(super) struct Change {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(
-    not(feature = "source-only"),
-    expect(dead_code, reason = "only a source has every kind")
-)]
 pub(super) enum ChangeKind {
     Key,
     Tag,

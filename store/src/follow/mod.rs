@@ -73,9 +73,11 @@ async fn run(feed: impl Feed, publisher: Publisher<'_>, catch_up: bool) {
         }
     };
     tokio::select! {
-        () = sessions => {}
-        () = health.supervise() => {}
+        // A session that fails because the peer has left is no fault.
+        biased;
         () = publisher.mesh.closed() => {}
+        () = health.supervise() => {}
+        () = sessions => {}
     }
 }
 

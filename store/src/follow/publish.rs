@@ -91,6 +91,11 @@ impl<'a> Publisher<'a> {
                 Call::Keys(keys) => send(|| mesh.invalidate_keys(namespace, keys), deadline).await,
                 Call::Tag(tag) => send(|| mesh.invalidate_tag(namespace, tag), deadline).await,
             };
+            if matches!(outcome, Err(PublishError::Closed)) {
+                // The peer is leaving, and another follower publishes these, or flushes.
+                rest.calls = std::vec::IntoIter::default();
+                mesh.closed().await;
+            }
             match outcome? {
                 Outcome::Acknowledged => return Ok(true),
                 Outcome::Queued => {}
@@ -161,6 +166,9 @@ struct Unpublished<'a> {
 
 impl Drop for Unpublished<'_> {
     fn drop(&mut self) {
+        if !self.mesh.is_running() {
+            return;
+        }
         // A dropped invalidation takes effect. It uses the queue's reserve if necessary, and
         // beyond that invalidates the whole namespace.
         for (namespace, call) in &mut self.calls {

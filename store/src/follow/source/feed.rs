@@ -139,6 +139,8 @@ impl Control for Sender {
             }
             _ => None,
         };
+        // Either way, changes to any table may be unknown to this follower.
+        let blind = lag.map(str::to_owned).or_else(|| self.feed.standbys.rival(&self.identity));
         let mapping = &self.feed.source.mapping;
         if self.previous.is_none() {
             for warning in warnings::collations(&mut self.server, mapping).await? {
@@ -154,13 +156,13 @@ impl Control for Sender {
         {
             if self.previous.as_ref().is_some_and(|it| it.tables[index].version != table.version) {
                 check.changes.extend(trigger.flushes(ChangeKind::All));
-            } else if has_rewound || is_due && (lag.is_some() || table.problem.is_some()) {
+            } else if has_rewound || is_due && (blind.is_some() || table.problem.is_some()) {
                 check.changes.extend(trigger.flushes(ChangeKind::Missed));
                 self.flushed = Some(Instant::now());
             }
         }
         let standbys = self.feed.standbys.problems(self.position_before(STANDBY_LAG_MAX));
-        let problems = lag.map(str::to_owned).into_iter().chain(inspection.problems());
+        let problems = blind.into_iter().chain(inspection.problems());
         self.report(problems.chain(standbys).collect());
         self.previous = Some(inspection);
         Ok(check)

@@ -206,9 +206,11 @@ impl Source {
         let tables = Vec::from_iter(inspection.problems());
         verdict.problems.extend(inspection.unverified.filter(|_| tables.is_empty()));
         verdict.problems.extend(tables);
-        let warnings = warnings::all(&mut control.server, &self.mapping);
+        let warnings =
+            warnings::all(&mut control.server, &self.mapping, verdict.problems.is_empty());
         verdict.warnings = step("check the server", COMMAND_TIMEOUT, warnings).await?;
-        feed.standbys.verify(&mut control.server, verdict).await;
+        let identity = control.server().to_owned();
+        feed.standbys.verify(&mut control.server, &identity, verdict).await;
         Ok(())
     }
 }
@@ -220,8 +222,15 @@ async fn round_trip(feed: &Rows, control: &mut Sender) -> Result<(), Fault> {
     let mut listener = listener.map_err(|_| Fault::connection(SUBSCRIPTION_WAITS))??;
     let round_trip = async {
         control.send("probe").await?;
-        while matches!(listener.receive().await?, Message::Changes(_)) {}
-        Ok(())
+        loop {
+            match listener.receive().await? {
+                Message::Changes(_) => {}
+                Message::EarlyHeartbeat(_) if feed.source.mapping.mode == Mode::Notify => {
+                    return Err(Fault::connection(notify::BLOCKED));
+                }
+                _ => return Ok(()),
+            }
+        }
     };
     step("receive a test notification", COMMAND_TIMEOUT, round_trip).await
 }

@@ -17,6 +17,9 @@ const _: () = assert!(QUEUE_USAGE_MAX > super::function::QUEUE_USAGE_MAX);
 /// draining. The second is needed because a listener is always idle.
 const LISTENER_SETTINGS: &str = "SET tcp_user_timeout = '30s'; SET idle_session_timeout = 0";
 
+pub(super) const BLOCKED: &str = "a stalled commit holds the lock of NOTIFY, and blocks all writes \
+    to mapped tables; check the disk and the synchronous standbys";
+
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 pub(super) async fn subscribe(feed: &Rows) -> Result<(Notifier, Notifications), Fault> {

@@ -150,6 +150,7 @@ DECLARE{variables}
   step record;
   member regclass;
   refusal text;
+  remedy text;
   can_commit boolean;
   attempt integer;
   deadline timestamptz;
@@ -169,6 +170,8 @@ BEGIN{before}
     COMMIT;
   EXCEPTION WHEN invalid_transaction_termination THEN can_commit := SQLERRM <> refusal;
   END;
+  remedy := CASE WHEN can_commit THEN 'end its long transactions (see xact_start in pg_stat_activity)'
+    ELSE 'run this script outside a transaction, where it locks one table at a time' END;
   FOR step IN
     SELECT array_agg(relation::regclass ORDER BY name, is_child) AS members,
       string_agg(command, '; ' ORDER BY name, is_child) AS commands
@@ -213,11 +216,9 @@ BEGIN{before}
         IF clock_timestamp() - started > (CASE WHEN is_blocking
           THEN coalesce(nullif(own_timeout, '0'), '3 s') ELSE '10 min' END)::interval
         THEN
-          RAISE EXCEPTION USING MESSAGE = concat('cannot lock ', member, ' for a moment; end its ',
-            'long transactions (see xact_start in pg_stat_activity), and run this script again, ',
-            'outside a transaction');
+          RAISE EXCEPTION USING MESSAGE = concat('cannot lock ', member, '; ', remedy);
         ELSIF attempt = 20 THEN
-          RAISE NOTICE USING MESSAGE = concat('waiting for the transactions that use ', member);
+          RAISE NOTICE USING MESSAGE = concat('waiting to lock ', member, '; if this lasts, ', remedy);
         END IF;
       END;
       PERFORM pg_sleep(least(attempt * 0.02, CASE WHEN can_commit THEN 2 ELSE 0.5 END)

@@ -21,8 +21,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A promoted standby has no position. A standby's snapshot is of no use here, because it can show
 /// an open transaction as visible. Recovery from a crashed backend keeps the start time, but resets
 /// the statistics.
-const POSITION: &str =
-    "SELECT concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()),
+const POSITION: &str = "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
+    pg_stat_get_bgwriter_stat_reset_time()),
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() - '0/0' END";
 const PROMOTED: u64 = u64::MAX;
 
@@ -78,6 +78,15 @@ impl Standbys {
         self.standbys.iter().filter(|(_, it)| std::mem::take(&mut lock(it).has_rewound)).count() > 0
     }
 
+    /// Describes a standby that was promoted, while the follower still listens to another server.
+    pub(super) fn rival(&self, primary: &str) -> Option<String> {
+        self.standbys.iter().find_map(|(address, state)| {
+            let State { started, replayed, fault, .. } = &*lock(state);
+            let is_rival = *replayed == PROMOTED && !is_same(started.as_deref(), primary);
+            (is_rival && fault.is_none()).then(|| rival(address))
+        })
+    }
+
     /// Describes the standbys that are unreachable, or have not replayed `position`.
     pub(super) fn problems(&self, position: u64) -> impl Iterator<Item = String> {
         self.standbys.iter().filter_map(move |(address, state)| match &*lock(state) {
@@ -93,14 +102,14 @@ impl Standbys {
     }
 
     /// Checks that each standby is reachable, and a copy of `primary`.
-    pub(super) async fn verify(&self, primary: &mut Server, verdict: &mut Verdict) {
+    pub(super) async fn verify(&self, primary: &mut Server, identity: &str, verdict: &mut Verdict) {
         // A hosted service may not allow this query.
         let cluster = step("identify it", COMMAND_TIMEOUT, primary.texts(CLUSTER)).await.ok();
         for (address, _) in &self.standbys {
             let reading = async {
                 let mut server = connect(address, 0).await?;
-                let (_, replayed) = read(&mut server).await?;
-                Ok((replayed, step("identify it", COMMAND_TIMEOUT, server.texts(CLUSTER)).await))
+                let position = read(&mut server).await?;
+                Ok((position, step("identify it", COMMAND_TIMEOUT, server.texts(CLUSTER)).await))
             };
             let name = &address.name;
             match reading.await {
@@ -110,9 +119,12 @@ impl Standbys {
                         "{name} is not a physical standby of this server; remove it from `standbys`"
                     ));
                 }
-                Ok((PROMOTED, _)) => verdict.warnings.push(format!(
-                    "the standby {name} is a primary now; each URL in `standbys` must lead to one \
-                     server, not to a load balancer"
+                Ok(((started, PROMOTED), _)) if !is_same(started.as_deref(), identity) => {
+                    verdict.problems.push(rival(address));
+                }
+                Ok(((_, PROMOTED), _)) => verdict.warnings.push(format!(
+                    "the standby {name} is the primary itself, which costs a needless repeat of each \
+                     invalidation; keep it in `standbys` only if it may become one again"
                 )),
                 Ok(_) => {}
             }
@@ -150,6 +162,19 @@ async fn read(server: &mut Server) -> Result<(Option<String>, u64), Fault> {
     let [started, replayed] =
         step("read its position", COMMAND_TIMEOUT, server.row(POSITION)).await?;
     Ok((started, if replayed.is_some() { parse(replayed)? } else { PROMOTED }))
+}
+
+/// Both texts begin with the time at which a server started.
+fn is_same(started: Option<&str>, primary: &str) -> bool {
+    started.and_then(|it| it.split(' ').next()) == primary.split(' ').next()
+}
+
+fn rival(address: &Address) -> String {
+    format!(
+        "the standby {} was promoted, but `url` still leads to another primary; stop that one, or \
+         remove the promoted server from `standbys`",
+        address.name
+    )
 }
 
 fn unusable(address: &Address, fault: &Fault) -> String {

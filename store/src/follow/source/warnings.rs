@@ -8,7 +8,12 @@ use super::script::TWO_PHASE_WARNING;
 use super::server::Server;
 use crate::follow::feed::Fault;
 
-pub(super) async fn all(server: &mut Server, mapping: &Mapping) -> Result<Vec<String>, Fault> {
+/// Unless the mapping `is_working`, a trigger that it does not use may be the one that was meant.
+pub(super) async fn all(
+    server: &mut Server,
+    mapping: &Mapping,
+    is_working: bool,
+) -> Result<Vec<String>, Fault> {
     let Mapping { triggers, mode, .. } = mapping;
     let (is_notify, names) = (*mode == Mode::Notify, array(triggers.iter().map(|it| &*it.name)));
     let functions = match mode {
@@ -27,9 +32,10 @@ pub(super) async fn all(server: &mut Server, mapping: &Mapping) -> Result<Vec<St
 
         SELECT format('a trigger on %s belongs to another configuration or mode; if no agent has '
             'that one, and until it succeeds, run SET lock_timeout = 100; '
-            'DROP FUNCTION weft_source.%I CASCADE', min(tgrelid)::regclass, proname)
+            'DROP FUNCTION weft_source.%I CASCADE;', min(tgrelid)::regclass, proname)
         FROM pg_proc p JOIN pg_trigger ON tgfoid = p.oid
         WHERE pronamespace = to_regnamespace('weft_source') AND proname <> ALL ({names})
+            AND {is_working}
         GROUP BY proname ORDER BY proname;"
     );
     for trigger in triggers {
