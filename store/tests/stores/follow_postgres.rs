@@ -1,5 +1,6 @@
 //! `follow_postgres` against a real server: election, restart, failover and silent connections.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -211,4 +212,33 @@ async fn follow_postgres_notices_a_missing_or_disabled_trigger() {
          ALTER TABLE people ENABLE TRIGGER added")
     .await;
     wait_until_invalidated(&peers, 2..=2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follow_postgres_leaves_no_connections_behind_a_stalled_commit() {
+    let database = Server::start(Kind::Postgres).await;
+    let (peers, pool) = (peers(1).await, lazy_pool(&database.url()));
+    let _follower = peers[0].follow_postgres(&pool);
+    settle(&peers, async |key| notify(&pool, key).await).await;
+    let run = async |sql| sqlx::raw_sql(sql).execute(&pool).await.unwrap();
+    run("ALTER SYSTEM SET synchronous_standby_names = absent").await;
+    run("SELECT pg_reload_conf()").await;
+    // The first commits can precede the new setting.
+    let stall = async {
+        loop {
+            run("CREATE TABLE stalled (); DROP TABLE stalled; NOTIFY other").await;
+        }
+    };
+    let mut sessions = BTreeSet::new();
+    let observe = eventually("the follower has tried four connections", async || {
+        let query = "SELECT pid FROM pg_locks WHERE locktype = 'object' AND NOT granted";
+        let waiting: Vec<i32> = sqlx::query_scalar(query).fetch_all(&pool).await.unwrap();
+        assert!(waiting.len() <= 2, "{waiting:?}");
+        sessions.extend(waiting);
+        sessions.len() >= 4
+    });
+    tokio::select! {
+        () = stall => {}
+        () = observe => {}
+    }
 }
