@@ -108,6 +108,19 @@ fn server_that_hides_its_activity_can_be_followed() {
 }
 
 #[test]
+fn slot_releases_the_log_that_it_has_read() {
+    let (app, _follower, cache) = Deployment::followed_in(Mode::Log, USERS, &[users()]);
+    app.assert_follows_users(&cache);
+    let position = app.database.admin("SELECT pg_current_wal_lsn()");
+    let (mut session, released) = (
+        app.database.session("weft"),
+        format!("CHECKPOINT; SELECT restart_lsn > '{position}' FROM pg_replication_slots"),
+    );
+    // A slot restarts from a list of running transactions, which a checkpoint writes.
+    wait_until("the slot advances", TIMEOUT, || session.run(&released) == "t");
+}
+
+#[test]
 fn slot_is_dropped_if_an_open_transaction_makes_it_retain_the_log() {
     let mut app = Deployment::new_in(Mode::Log, USERS, &[users()]);
     app.database.restart_with(&["max_wal_size = '32MB'", "min_wal_size = '32MB'"]);

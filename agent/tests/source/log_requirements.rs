@@ -1,4 +1,4 @@
-//! What log mode needs from the server, the role and the connection.
+//! The settings, privileges and connection that log mode requires.
 
 use crate::harness::{Config, Deployment, Entries, Mode, USERS, url, users, wait_for_failure};
 
@@ -81,13 +81,17 @@ fn follower_refuses_to_be_a_synchronous_standby() {
     let database = &app.database;
     for names in ["*", r#"ANY 1 (other, "WEFT")"#] {
         database.require_standbys(names);
+        // The follower has probably not seen the setting yet.
+        let early = database.stall("UPDATE users SET name = 'a' WHERE id = 3");
         wait_for_failure(&follower, &["synchronous_standby_names"]);
         app.config.check().exits(1, &["synchronous_standby_names"]);
         let commit = database.stall("UPDATE users SET name = 'a' WHERE id = 2");
         cache.wait_for_flush();
         assert!(!commit.is_finished(), "the follower has acknowledged a commit");
+        assert!(!early.is_finished(), "the follower has acknowledged a commit before its check");
         cache.loses(&["2"], || database.require_standbys(""));
         commit.join().unwrap();
+        early.join().unwrap();
         app.settle(&follower);
         app.assert_follows_users(&cache);
     }

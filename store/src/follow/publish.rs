@@ -42,7 +42,7 @@ pub(super) struct Activity {
     pub(super) catch_ups: u64,
     /// The flushes that the database asked for.
     pub(super) flushes: u64,
-    /// What the feed's last check found wrong with single tables or standbys, with the remedies.
+    /// The problems of single tables or standbys at the last check, with their remedies.
     #[cfg(feature = "source-only")]
     pub(super) problems: Vec<String>,
 }

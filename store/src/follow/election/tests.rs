@@ -73,7 +73,7 @@ struct Follower {
     unshared: Vec<(Invalidation, View)>,
 }
 
-/// What a load would read.
+/// The changes that are visible on each server at one moment.
 #[derive(Clone, Default)]
 struct View {
     log_length: usize,

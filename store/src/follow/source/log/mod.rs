@@ -11,7 +11,6 @@ pub(in crate::follow) mod gate;
 mod slot;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use tokio::time::{Instant, sleep_until};
 pub(super) use self::decode::fuzz;
 use self::decode::{Decoder, Record, Snapshot};
 use self::gate::Gate;
+use self::slot::Progress;
 pub(super) use self::slot::{SUBSCRIBE_TIMEOUT, Slot, requirements};
 use super::client::Purpose;
 use super::name::literal;
@@ -53,7 +53,7 @@ pub(super) async fn subscribe(
         stream,
         guard,
         feed: feed.clone(),
-        position: Arc::clone(&slot.position),
+        progress: Arc::clone(&slot.progress),
         decoder: Decoder::default(),
         gate: Gate::default(),
         next_read: now,
@@ -78,8 +78,7 @@ pub(super) struct Messages {
     /// Takes snapshots, which a connection cannot do while it streams.
     guard: Server,
     feed: Rows,
-    /// How far the server has sent its log. One task uses it, so any ordering will do.
-    position: Arc<AtomicU64>,
+    progress: Arc<Progress>,
     decoder: Decoder,
     gate: Gate,
     next_read: Instant,
@@ -140,7 +139,7 @@ impl Messages {
             };
             let unreadable = || Fault::connection("the replication stream is unreadable");
             let (position, record) = self.decoder.decode(&data).ok_or_else(unreadable)?;
-            self.position.fetch_max(position, Relaxed);
+            self.progress.received.fetch_max(position, Relaxed);
             match record {
                 Record::Message { prefix, content, .. } if prefix == self.feed.heartbeats => {
                     self.gate.heartbeat(String::from_utf8_lossy(content).into_owned());
@@ -169,10 +168,20 @@ impl Messages {
     }
 
     /// Lets the server remove its log. The slot is never resumed, so receipt is enough.
+    ///
+    /// `synchronous_standby_names` can begin to match the follower at any time, and the server then
+    /// takes a flushed position for a standby's. The follower therefore reports one only after a
+    /// check, and withdraws it at once. A server that shuts down needs only the written position.
     async fn confirm(&mut self) -> Result<(), Fault> {
-        let position = self.position.load(Relaxed).to_be_bytes();
-        // The written, flushed and applied positions, no clock, and a request for a keepalive.
-        let update = [&b"r"[..], &position, &position, &position, &[0; 8], &[1]].concat();
-        Ok(self.stream.connection.send_copy_data(&update).await?)
+        let checked = self.progress.checked.swap(0, Relaxed);
+        let received = self.progress.received.load(Relaxed);
+        let updates =
+            (checked > 0).then_some([checked, checked]).into_iter().chain([[received, 0]]);
+        for [written, flushed] in updates.map(|it| it.map(u64::to_be_bytes)) {
+            // No applied position or clock, and a request for a keepalive.
+            let update = [&b"r"[..], &written, &flushed, &[0; 16], &[1]].concat();
+            self.stream.connection.send_copy_data(&update).await?;
+        }
+        Ok(())
     }
 }

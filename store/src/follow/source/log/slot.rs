@@ -72,7 +72,15 @@ pub(in crate::follow::source) async fn requirements(
 
 pub(in crate::follow::source) struct Slot {
     name: String,
-    pub(super) position: Arc<AtomicU64>,
+    pub(super) progress: Arc<Progress>,
+}
+
+/// Positions in the log. One task uses them, so any ordering will do.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) received: AtomicU64,
+    /// A position that was received before a successful check and is not confirmed yet, or 0.
+    pub(super) checked: AtomicU64,
 }
 
 impl Slot {
@@ -88,7 +96,7 @@ impl Slot {
 
         let connect = feed.open(Purpose::Replication);
         let mut stream = step("connect", feed.source.address.timeout(), connect).await?;
-        let slot = Self { name: format!("weft_{:016x}", random_id()), position: Arc::default() };
+        let slot = Self { name: format!("weft_{:016x}", random_id()), progress: Arc::default() };
         let name = &slot.name;
         let creation = async {
             stream.query(SETTINGS).await?;
@@ -133,6 +141,7 @@ impl Slot {
         server: &mut Server,
         position: u64,
     ) -> Result<Option<&'static str>, Fault> {
+        let received = self.progress.received.load(Relaxed);
         let query = format!(
             "{SYNCHRONOUS} UNION ALL
             SELECT 'the slot retained 1 GiB more than max_wal_size, so it was dropped; look for a '
@@ -144,7 +153,8 @@ impl Slot {
         if let Some(problem) = server.texts(&query).await?.first() {
             return Err(Fault::connection(problem));
         }
-        Ok((self.position.load(Relaxed) < position).then_some(BEHIND))
+        self.progress.checked.store(received, Relaxed);
+        Ok((received < position).then_some(BEHIND))
     }
 }
 
