@@ -45,6 +45,7 @@ enum Phase {
     MigrateDuringTakeover,
     ChangeMode(Mode),
     PauseReplay,
+    PauseReplayAmidWrites,
     KillPublisherBeforeRepeats,
     StallCommit,
     Promote,
@@ -72,7 +73,7 @@ fn caches_equal_the_database_after_migrations_and_faults_of_followers(mode: Mode
 
 fn caches_equal_the_database_after_faults_of_servers(mode: Mode) {
     let phases = [Phase::PauseReplay, Phase::StallCommit, Phase::KillPublisherBeforeRepeats];
-    sweep(mode, &phases, &[Phase::Promote, Phase::PauseReplay]);
+    sweep(mode, &phases, &[Phase::Promote, Phase::PauseReplay, Phase::PauseReplayAmidWrites]);
 }
 
 #[test]
@@ -125,9 +126,9 @@ impl Run {
         app.config = Config::with(mode, &url("follower", addr), &standbys, &app.tables);
         let peers = ["near", "far"].map(|name| join(name, Some(app.mesh.status().addr)));
         let readers = [
-            Reader::start(&app.mesh, url("writer", addr)),
-            Reader::start(&peers[0], standbys[0].url("writer")),
-            Reader::start(&peers[1], standbys[1].url("writer")),
+            Reader::start("the primary", &app.mesh, url("writer", addr)),
+            Reader::start("the near standby", &peers[0], standbys[0].url("writer")),
+            Reader::start("the far standby", &peers[1], standbys[1].url("writer")),
         ];
         let followers = ["first", "second"].map(|name| app.follower(name)).into();
         let (standbys, writer) = (standbys.into(), Writer::new(seed));
@@ -178,6 +179,7 @@ impl Run {
             }
             Phase::ChangeMode(mode) => self.change_mode(mode),
             Phase::PauseReplay => self.pause_replay(|_| ()),
+            Phase::PauseReplayAmidWrites => self.pause_replay_amid_writes(),
             Phase::KillPublisherBeforeRepeats => self.kill_publisher_before_repeats(),
             Phase::StallCommit => self.stall_commit(),
             Phase::Promote => self.promote(),

@@ -16,15 +16,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reloads missing entries on a thread, until it is dropped.
 pub(super) struct Reader {
+    name: &'static str,
     cache: Cache<String>,
     _running: SyncSender<()>,
 }
 
 impl Reader {
-    pub(super) fn start(mesh: &Mesh, url: String) -> Self {
+    pub(super) fn start(name: &'static str, mesh: &Mesh, url: String) -> Self {
         let cache: Cache<String> = mesh.cache("users").expect("a new namespace");
         let (running, stopped) = sync_channel(0);
-        let reader = Self { cache: cache.clone(), _running: running };
+        let reader = Self { name, cache: cache.clone(), _running: running };
         std::thread::spawn(move || {
             let mut session = None;
             while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -40,10 +41,16 @@ impl Reader {
         let mut session = database.session("writer");
         for (key, sql, _) in &*ENTRIES {
             let expected = Some(session.run(sql));
-            let description = format!("{key} goes from {:?} to {expected:?}", self.cache.get(key));
+            let (name, cached) = (self.name, self.cache.get(key));
+            let description = format!("{key} goes from {cached:?} to {expected:?} on {name}");
             // A follower takes up to 35 s to notice a promotion.
             wait_until(&description, 2 * TIMEOUT, || self.cache.get(key) == expected);
         }
+    }
+
+    pub(super) fn wait_until_full(&self) {
+        let is_full = || ENTRIES.iter().all(|(key, ..)| self.cache.get(key).is_some());
+        wait_until(&format!("every entry is loaded from {}", self.name), TIMEOUT, is_full);
     }
 }
 

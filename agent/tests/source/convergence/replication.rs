@@ -10,12 +10,27 @@ use crate::support::TIMEOUT;
 impl Run {
     /// Runs `fault` while a reader has old rows that only a repeat removes.
     pub(super) fn pause_replay(&mut self, fault: impl FnOnce(&mut Self)) {
+        // A repeat's position follows its commit, and a pause between the two would hold it back.
+        self.far().wait_for_replay(&self.app.database.position());
+        self.compare();
         self.far().pause_replay();
         self.write();
         fault(self);
         self.app.wait_for_notifications();
         self.readers[0].assert_converges(&self.app.database);
         self.readers[2].assert_converges(self.far());
+        self.far().resume_replay();
+    }
+
+    /// Stops the standby between two commits, where the repeats of the latest ones are still due.
+    pub(super) fn pause_replay_amid_writes(&mut self) {
+        let position = self.app.database.position();
+        self.write();
+        self.far().wait_for_replay(&position);
+        self.far().pause_replay();
+        self.app.wait_for_notifications();
+        self.readers[0].assert_converges(&self.app.database);
+        self.readers[2].wait_until_full();
         self.far().resume_replay();
     }
 

@@ -22,6 +22,15 @@ impl Database {
         ));
     }
 
+    /// Returns a position that follows every durable commit so far.
+    pub(crate) fn position(&self) -> String {
+        self.admin("SELECT pg_current_wal_flush_lsn()")
+    }
+
+    pub(crate) fn wait_for_replay(&self, position: &str) {
+        self.wait_for(&format!("pg_last_wal_replay_lsn() >= '{position}'"));
+    }
+
     pub(crate) fn pause_replay(&self) {
         self.admin("SELECT pg_wal_replay_pause()");
         self.wait_for("pg_get_wal_replay_pause_state() = 'paused'");
