@@ -41,6 +41,7 @@ struct Shared {
 struct Rules {
     target: u16,
     delay: Duration,
+    pause: Duration,
     silent_before: usize,
     silent_from: Option<usize>,
     /// The number of reads from clients until a silence begins.
@@ -77,6 +78,11 @@ impl Proxy {
     /// Adds `delay` to every response from now on.
     pub fn delay(&self, delay: Duration) {
         self.shared.rules.send_modify(|rules| rules.delay = delay);
+    }
+
+    /// Limits each connection's bandwidth, by waiting for `pause` after it forwards a read.
+    pub fn throttle(&self, pause: Duration) {
+        self.shared.rules.send_modify(|rules| rules.pause = pause);
     }
 
     /// Holds all traffic of existing and new connections.
@@ -253,6 +259,10 @@ async fn forward(
             let Some((_, chunk)) = next else { return };
             if to.write_all(&chunk).await.is_err() {
                 return;
+            }
+            let pause = shared.rules.borrow().pause;
+            if !pause.is_zero() {
+                sleep_until(Instant::now() + pause).await;
             }
         }
     };

@@ -39,6 +39,25 @@ fn pgbouncer_in_session_mode_works() {
 }
 
 #[test]
+fn pooled_connection_to_a_standby_keeps_its_timeouts() {
+    let app = Deployment::new(USERS, &[users()]);
+    let standby = app.database.server.standby(Duration::ZERO);
+    let pooler = standby.pgbouncer("follower", "transaction");
+    let pooled = url("follower", pooler.addr());
+    let settings = [&[format!("standbys = ['{pooled}']\n")], &app.tables[..]].concat();
+    Config::new(&app.database.url("follower"), &settings).check().succeeds();
+    // The harmless settings show that the application has the same server connection.
+    let query = format!(
+        "\\connect {pooled}
+         SELECT array_agg(name ORDER BY name) FROM pg_settings
+         WHERE source = 'session' AND name ~ 'timeout|keepalives'"
+    );
+    let changed = app.database.psql(&query).succeeds();
+    let harmless = "{tcp_keepalives_count,tcp_keepalives_idle,tcp_keepalives_interval}";
+    assert!(changed.contains(harmless), "{changed}");
+}
+
+#[test]
 fn two_phase_commit_and_unused_triggers_are_warnings() {
     let mut app = Deployment::new(USERS, &[users()]);
     assert_eq!(app.config.check().stderr, "");

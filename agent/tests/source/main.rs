@@ -22,6 +22,7 @@ mod flushes;
 mod followers;
 mod harm;
 mod log_decoding;
+mod log_delays;
 mod log_requirements;
 mod migrations;
 mod passwords;

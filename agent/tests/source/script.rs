@@ -126,3 +126,17 @@ fn file_with_two_sources_needs_a_choice() {
     let script = config.run(&["source", "sql", "--source", "2"]).succeeds();
     assert!(script.contains("'orders'") && !script.contains("'users'"), "{script}");
 }
+
+#[test]
+fn removal_leaves_a_publication_that_another_role_owns() {
+    let database = Mode::Log.database(&format!(
+        "{USERS} ALTER TABLE users OWNER TO writer; GRANT CREATE ON DATABASE postgres TO writer;
+         CREATE PUBLICATION weft_source"
+    ));
+    let config = Config::with(Mode::Log, &database.url("follower"), &[], &[users()]);
+    database.write(&config.script());
+    config.check().succeeds();
+    database.write(&config.removal());
+    assert_eq!(database.admin("SELECT to_regnamespace('weft_source')"), "");
+    assert_eq!(database.admin("SELECT pubname FROM pg_publication"), "weft_source");
+}
