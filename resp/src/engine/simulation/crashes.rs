@@ -56,7 +56,7 @@ impl Fleet {
         let wait = format!("WAIT {} 0", agents - 1);
         cluster.pipeline(
             agent,
-            &[&format!("RPUSH queue:0 {jobs}"), &filler, "SELECT 1", &filler, &wait],
+            &[&*format!("RPUSH queue:0 {jobs}"), &filler, "SELECT 1", &filler, &wait],
         );
         let links = cluster.sim.links_mut();
         (links.loss, links.held, links.held_by) = (*rng.pick(&[0.0, 0.05]), 0.2, millis(5));

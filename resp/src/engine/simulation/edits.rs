@@ -171,7 +171,7 @@ fn eviction_that_packing_would_not_avoid_is_not_reported() {
 
 fn two_agents_with_a_long_list(bug: Option<Bug>) -> (Cluster, [PeerAt; 2]) {
     let (mut cluster, agents) = two_agents(Settings { bug, ..Settings::default() });
-    cluster.pipeline(agents[0], &[&format!("RPUSH k{} last", " x".repeat(8_300)), "WAIT 1 0"]);
+    cluster.pipeline(agents[0], &[&*format!("RPUSH k{} last", " x".repeat(8_300)), "WAIT 1 0"]);
     (cluster, agents)
 }
 

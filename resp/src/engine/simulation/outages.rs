@@ -81,7 +81,7 @@ fn elements_of_expired_collections_make_room_while_an_agent_is_missing() {
     cluster.crash(follower);
     cluster.run_for(seconds(16));
     let fill = format!("SET filler {}", "x".repeat(100_000));
-    assert_eq!(cluster.pipeline(leader, &[&fill, "SET next 1"]), ["OK".into(), "OK".into()]);
+    assert_eq!(cluster.pipeline(leader, &[&*fill, "SET next 1"]), ["OK".into(), "OK".into()]);
 }
 
 #[test]

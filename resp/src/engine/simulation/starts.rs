@@ -329,7 +329,7 @@ fn merge_with_packed_edits(last: &[&str], restarts_again: bool, bug: Option<Bug>
     let large = format!("HSET h large {}", "x".repeat(1_100_000));
     let edits = ["HSET h added lone changed lone own lone quiet lone removed lone", "HDEL h kept"];
     cluster.pipeline(founder, &edits);
-    cluster.pipeline(founder, &[&large, "RPUSH l lone", "ZPOPMIN z 2", "RPUSH long lone"]);
+    cluster.pipeline(founder, &[&*large, "RPUSH l lone", "ZPOPMIN z 2", "RPUSH long lone"]);
     cluster.call(founder, "LSET l 0 lone");
     cluster.pipeline(founder, last);
     if restarts_again {
