@@ -68,7 +68,7 @@ check_files() {
     "$1"/share/{zsh/*/_weft,fish/*/weft.fish} "$1/lib/systemd/system/weft.service"; do
     [ -s "$file" ] || fail "${file#"$work/"} is missing or empty"
   done
-  zgrep -q '^==== sqlx ' "$1/share/doc/weft/THIRD-PARTY.gz" || fail "licence notices are missing"
+  zgrep -q '^==== postgres-protocol ' "$1/share/doc/weft/THIRD-PARTY.gz" || fail "licence notices are missing"
 }
 
 check_archive() {

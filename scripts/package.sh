@@ -67,7 +67,7 @@ weft() {
 # Most licences of the linked crates require their notice to accompany a binary.
 third_party_notices() {
   local crate license manifest
-  cargo tree --quiet --locked --package weft-agent --features postgres --target "$target" \
+  cargo tree --quiet --locked --package weft-agent --target "$target" \
     --edges normal,no-proc-macro --prefix none | cut -d ' ' -f 1,2 > "$scratch/crates"
   cargo metadata --quiet --locked --format-version 1 --filter-platform "$target" \
     | jq -r --rawfile linked "$scratch/crates" '.packages[] | select(.source)

@@ -36,7 +36,7 @@ fi
 
 rm -rf target/artifacts
 for target in "$@"; do
-  cargo "$command" --locked --profile dist --package weft-agent --bin weft --features postgres \
+  cargo "$command" --locked --profile dist --package weft-agent --bin weft \
     --target "$target$suffix" --target-dir target/cross
   scripts/wheel.sh "$target" target/artifacts
   # This comes last, because it lists the checksums.

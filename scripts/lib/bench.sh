@@ -6,6 +6,6 @@ target="$(realpath -m -- "${CARGO_TARGET_DIR:-$root/target}")"
 # build_optimised OPTION...: builds the selected programs in $target/release. Naming the same
 # packages every time unifies their features, so the library is compiled once.
 build_optimised() {
-  env -C "$root" cargo build --release --target-dir "$target" --features weft-agent/postgres \
+  env -C "$root" cargo build --release --target-dir "$target" \
     --package=weft-{agent,bench,bench-staleness,bench-strong} "$@"
 }
