@@ -100,10 +100,10 @@ def is_ready(pod: Any) -> bool:
     return "deletionTimestamp" not in pod["metadata"] and any(it["ready"] for it in containers)
 
 
-def resolves(name: str) -> bool:
+def resolve(name: str) -> set[str]:
     with suppress(socket.gaierror):
-        return bool(socket.getaddrinfo(name, None))
-    return False
+        return {str(it[4][0]) for it in socket.getaddrinfo(name, None)}
+    return set()
 
 
 def start_control_plane() -> None:
@@ -219,7 +219,7 @@ class Kubernetes(Platform):
         state = ("no addresses", "the previous addresses", "nothing")[(number - 1) % 3]
         if state != "the previous addresses":
             self._restart_dns()
-        if state == "no addresses" and resolves(SEED):
+        if state == "no addresses" and resolve(SEED):
             raise CheckError(f"{SEED} resolves without pods")
         self._apply(MANIFESTS)
         self._cluster_ips = {it: [get(f"services/{it}")["spec"]["clusterIP"]] for it in SERVICES}
@@ -243,7 +243,7 @@ class Kubernetes(Platform):
     def replace_all(self, load: Load) -> None:
         """In the worst case, DNS has just cached the old addresses."""
         self._restart_dns()
-        wait_until("the seed to resolve", lambda: resolves(SEED))
+        wait_until("the seed to resolve", lambda: resolve(SEED))
         kubectl("delete", "pods", "--selector", MESH)
         self._wait_for(*PROGRAMS)
 
@@ -253,6 +253,9 @@ class Kubernetes(Platform):
 
     def targets(self, service: str) -> list[str]:
         return self._cluster_ips.get(service, [])
+
+    def is_seed_live(self) -> bool:
+        return not resolve(SEED).isdisjoint(ip for it in PROGRAMS for ip in self.replicas(it))
 
     def weft(self) -> tuple[object, ...]:
         return ("kubectl", "exec", "deployment/agent", "--", "weft")
@@ -308,4 +311,4 @@ class Kubernetes(Platform):
             self._dns.kill()
             self._dns.wait()
         self._dns = daemon("coredns", "coredns", "-conf", write(HOME / "Corefile", COREFILE))
-        wait_until("CoreDNS", lambda: resolves("postgres.shop.svc.cluster.local."))
+        wait_until("CoreDNS", lambda: resolve("postgres.shop.svc.cluster.local."))

@@ -69,6 +69,10 @@ class Platform(ABC):
         """Returns the addresses that clients use. Must be fast."""
         return self.replicas(service)
 
+    def is_seed_live(self) -> bool:
+        """Returns whether the seed leads to a member. Until it does, new peers cache briefly."""
+        return True
+
     @abstractmethod
     def weft(self) -> tuple[object, ...]:
         """Returns the command that runs `weft` beside the agent."""
@@ -136,6 +140,7 @@ class Scenario:
             yield notes
             wait_until("the peers to meet", self.have_met, MEET_S_MAX, every=0.5)
             notes.append(f"met after {time.monotonic() - began:.0f} s")
+            wait_until("DNS to list a member", self.platform.is_seed_live, MEET_S_MAX, every=0.5)
             # Every item is written again, and stays so for longer than the limit.
             self.load.wait_for(writes=4)
             ratios = self.load.measure_hits(self.size * max(PROCESSES.values()))
