@@ -70,7 +70,10 @@ class Platform(ABC):
         return self.replicas(service)
 
     def is_seed_live(self) -> bool:
-        """Returns whether the seed leads to a member. Until it does, new peers cache briefly."""
+        """Returns whether the seed leads to a member.
+
+        Until it does, peers in their first minute keep cached values for under a second.
+        """
         return True
 
     @abstractmethod
