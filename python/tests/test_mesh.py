@@ -312,6 +312,16 @@ def test_agent_shares_keys_with_workers_and_shows_them(start, tmp_path, monkeypa
             command("invalidate", "--namespace", "users", *target)
             eventually(lambda key=key: process(f"users.get({key!r})"), None)
         name = process("weft.status().name")
+
+        def traced():
+            lines = command("trace", "--namespace", "users", "--for", "0s", "42").splitlines()
+            return next(line for line in lines if line.startswith(name)).split(maxsplit=2)[1:]
+
+        eventually(lambda: traced()[0], "absent")
+        eventually(lambda: process("user(0, 42) == user(0, 42)"))
+        state, times = traced()
+        assert state == "cached"
+        assert times.startswith("for ") and "; last invalidated " in times
         eventually(lambda: name in command("top", "--once"))
         eventually(lambda: "users" in json.dumps(command("top", "--output", "json")))
 

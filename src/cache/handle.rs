@@ -28,6 +28,7 @@ use super::reads::UNOBSERVED;
 use super::reservation::{Reservation, Reservations};
 use super::tiering::{Hooks, Tiering};
 use crate::bugs::StalenessBug;
+use crate::key_trace::TracedCopy;
 use crate::ops::{Invalidate, Lease, NamespaceOrCache, Target};
 use crate::publish::Publisher;
 use crate::registry::{AnyCache, Invalidation, NamespaceRef, OpenWrites, Registry, Repeats};
@@ -562,6 +563,18 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
 
     fn tags_of(&self, hash: KeyHash, key: &[u8]) -> Option<Vec<u32>> {
         self.store.inspect_stale(hash, key, |entry, _| entry.tags().to_vec())
+    }
+
+    fn copy_of(&self, key: &[u8]) -> TracedCopy {
+        let hash = self.hash(key);
+        let held = self.store.inspect_stale(hash, key, |entry, is_stale| {
+            let state = if is_stale { "stale" } else { "cached" };
+            TracedCopy::new(state, entry.age(), entry.expires_in().filter(|_| !is_stale))
+        });
+        held.unwrap_or_else(|| {
+            let is_loading = self.flights.has_any(&self.store, hash, key);
+            TracedCopy::new(if is_loading { "loading" } else { "absent" }, None, None)
+        })
     }
 
     fn publishes(&self, key: &[u8]) -> bool {

@@ -97,8 +97,8 @@ impl Inspector {
         self.ask(peer, Method::Canary, &canary::Request {}).await
     }
 
-    /// Traces one key on the member named `peer`, and returns the events since the request's
-    /// position.
+    /// Traces one key on the member named `peer`. Returns the state of its copy, its last
+    /// invalidation, and the events since the request's position.
     ///
     /// The first request installs a filter, and each further one renews it. The filter records the
     /// records and flushes that cover the key, its refused fills and its overtaken writes, but no

@@ -49,5 +49,7 @@ pub(crate) use self::service::Service;
 pub(crate) use self::source::Source;
 #[cfg(feature = "regions")]
 pub(crate) use self::summary::broker_role;
-pub use crate::key_trace::{TraceEvent, TraceLane, TracePosition, TraceRequest, TracedRecord};
+pub use crate::key_trace::{
+    TraceEvent, TraceLane, TracePosition, TraceRequest, TracedCopy, TracedRecord,
+};
 pub use crate::view::LASTING;

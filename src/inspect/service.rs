@@ -13,7 +13,9 @@ use tokio::sync::mpsc::error::TrySendError;
 use super::message::{Method, decode, encode_response};
 use super::source::Source;
 use super::{audit, canary, links, summary};
+use crate::key_trace::{TraceLane, TraceRequest};
 use crate::registry::Registry;
+use crate::replicated::AuditedReplica;
 use crate::rpc::{DECLINED, RpcRequest};
 use crate::runtime::{Runtime, TaskSet};
 
@@ -28,10 +30,20 @@ pub(super) async fn answer(source: &Arc<Source>, method: Method, bytes: &[u8]) -
         Method::Links => links::answer(source, decode(bytes)?).await,
         Method::Canary => encode_response(&canary::answer(source, decode(bytes)?).await),
         Method::Audit => encode_response(&audit::answer(source, decode(bytes)?).await),
-        Method::Trace => {
-            encode_response(&source.registry.trace_key(&decode(bytes)?, source.publisher.hasher()))
-        }
+        Method::Trace => encode_response(&trace(source, &decode(bytes)?)),
     })
+}
+
+fn trace(source: &Source, request: &TraceRequest) -> TraceLane {
+    let (TraceRequest { namespace, key, .. }, registry) = (request, &source.registry);
+    let mut lane = registry.trace_key(request, source.publisher.hasher());
+    // The cache of a replica has only the values that have been read.
+    let replica = AuditedReplica::all(&source.replicas).find(|it| it.name() == namespace);
+    if let Some((replica, cache)) = replica.zip(registry.cache_named(namespace)) {
+        let (now, wall) = (registry.time().now().as_nanos(), source.runtime().wall());
+        lane.copy = Some(replica.copy_of((cache.key_hash(key), key), now, wall));
+    }
+    lane
 }
 
 /// The queue of a peer's diagnostic requests.

@@ -57,6 +57,7 @@ impl Filter {
                     region: note.region.as_ref().map(|region| region.as_str().to_owned()),
                     soft: note.soft,
                     possible: holds.is_none(),
+                    age_ms: None,
                 };
                 let (own, zone) = (node.origin().peer, &node.config().zone);
                 let is_targeted = note.targets.as_ref().is_none_or(|all| all.include(own, zone));

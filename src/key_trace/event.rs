@@ -1,5 +1,7 @@
 //! The request and response of `weft.trace`.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 /// A request to trace one key on one peer. See
@@ -65,6 +67,38 @@ pub struct TraceLane {
     /// The hashes of the tags that the key is known to have had, or `None` if it has not been seen
     /// in a cache.
     pub tags: Option<Vec<u32>>,
+    /// The time of this response, on the scale of [`TraceEvent::at_us`]. `None` without a filter,
+    /// and from a peer of 0.1.2 or earlier.
+    pub now_us: Option<u64>,
+    /// The peer's copy of the key. `None` from a peer of 0.1.2 or earlier.
+    pub copy: Option<TracedCopy>,
+    /// The newest record that is known to cover the key, and that the peer has published or
+    /// applied. It may be missing while the peer is [`searching`](Self::searching).
+    pub last_invalidation: Option<TracedRecord>,
+}
+
+/// What one peer holds of a traced key, without the value. Describing it does not count as a read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TracedCopy {
+    /// `cached`, `stale` (expired or softly invalidated, but still served), `replicated`, `loading`,
+    /// `absent` or `no_cache` (the peer has no shared namespace of this name). Later releases may
+    /// add others.
+    pub state: String,
+    /// The [age](crate::cache::Description::age) of a cached value. For a replicated one, the time
+    /// since its last write, which depends on the wall clocks of both peers.
+    pub age_ms: Option<u64>,
+    /// The time until a fresh value expires. `None` without one, or if it never expires.
+    pub expires_in_ms: Option<u64>,
+}
+
+impl TracedCopy {
+    pub(crate) fn new(state: &str, age: Option<Duration>, expires_in: Option<Duration>) -> Self {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let (age_ms, expires_in_ms) = (age.map(millis), expires_in.map(millis));
+        Self { state: state.to_owned(), age_ms, expires_in_ms }
+    }
 }
 
 /// One event that concerns a traced key.
@@ -124,4 +158,7 @@ pub struct TracedRecord {
     pub soft: bool,
     /// Whether it only may cover the key, because that depends on tags or leases that are unknown.
     pub possible: bool,
+    /// The time since this peer published or received it, in [`TraceLane::earlier`] and
+    /// [`TraceLane::last_invalidation`].
+    pub age_ms: Option<u64>,
 }

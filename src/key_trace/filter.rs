@@ -36,6 +36,16 @@ impl Cover {
     }
 }
 
+/// A logged record that precedes the filter.
+pub(super) struct Earlier {
+    pub(super) record: TracedRecord,
+    pub(super) cover: Cover,
+    /// Whether this peer published the record, or is among its targets.
+    pub(super) is_applied: bool,
+    /// In microseconds since system boot. `None` if the log has evicted it during the search.
+    pub(super) logged_at: Option<u64>,
+}
+
 /// A traced key, shared by all of its readers.
 pub(crate) struct Filter {
     pub(crate) namespace: String,
@@ -54,7 +64,7 @@ struct State {
     /// The number of events that have been overwritten.
     overwritten: u64,
     /// `None` until the log has been searched.
-    earlier: Option<Vec<(Cover, TracedRecord)>>,
+    earlier: Option<Vec<Earlier>>,
     /// The tags that the key has had, or `None` if it has not been seen in a cache.
     tags: Option<Vec<u32>>,
 }
@@ -98,18 +108,29 @@ impl Filter {
     }
 
     /// Returns the events after a position, without removing them.
-    pub(crate) fn read(&self, after: Option<TracePosition>) -> TraceLane {
-        let state = self.state();
+    pub(crate) fn read(&self, after: Option<TracePosition>, now: BootTime) -> TraceLane {
+        let (state, now_us) = (self.state(), now.as_nanos() / 1_000);
         let resumed = after.filter(|after| after.filter == self.installed_at);
         let TracePosition { next, earlier: has_earlier, .. } = resumed.unwrap_or_default();
         let skipped = usize::try_from(next.saturating_sub(state.overwritten)).unwrap_or(usize::MAX);
+        let dated = |record: &TracedRecord, at_us: Option<u64>| TracedRecord {
+            age_ms: at_us.map(|at_us| now_us.saturating_sub(at_us) / 1_000),
+            ..record.clone()
+        };
         // The tags may have become known since the search.
-        let earlier = state.earlier.iter().flatten().filter(|_| !has_earlier);
-        let earlier = earlier.filter_map(|(cover, record)| {
-            let holds = cover.holds(state.tags.as_deref());
-            let possible = holds.is_none();
-            (holds != Some(false)).then(|| TracedRecord { possible, ..record.clone() })
+        let earlier = state.earlier.iter().flatten().filter_map(|it| {
+            let holds = it.cover.holds(state.tags.as_deref());
+            let record =
+                TracedRecord { possible: holds.is_none(), ..dated(&it.record, it.logged_at) };
+            (holds != Some(false)).then_some((record, it.is_applied))
         });
+        let buffered = state.events.iter().filter_map(|event| {
+            let record = dated(event.record.as_ref()?, Some(self.installed_at + event.at_us));
+            Some((record, matches!(&*event.event, "publish" | "apply")))
+        });
+        // An overwritten event would be newer than any earlier record.
+        let known = earlier.clone().filter(|_| state.overwritten == 0).chain(buffered);
+        let last = known.rev().find(|(record, is_applied)| *is_applied && !record.possible);
         TraceLane {
             position: Some(TracePosition {
                 filter: self.installed_at,
@@ -119,9 +140,12 @@ impl Filter {
             interrupted: after.is_some() && resumed.is_none(),
             lost: state.overwritten.saturating_sub(next),
             searching: state.earlier.is_none(),
-            earlier: earlier.collect(),
+            earlier: earlier.filter(|_| !has_earlier).map(|(record, _)| record).collect(),
             events: state.events.iter().skip(skipped).cloned().collect(),
             tags: state.tags.clone(),
+            now_us: Some(now_us.saturating_sub(self.installed_at)),
+            copy: None,
+            last_invalidation: last.map(|(record, _)| record),
         }
     }
 
@@ -129,7 +153,7 @@ impl Filter {
         self.state().tags.clone()
     }
 
-    pub(super) fn set_earlier(&self, records: Vec<(Cover, TracedRecord)>) {
+    pub(super) fn set_earlier(&self, records: Vec<Earlier>) {
         self.state().earlier = Some(records);
     }
 

@@ -19,7 +19,9 @@ use weft_cache::{BootTime, TimeSource};
 use weft_proto::id::{KeyHash, KeyHasher};
 
 pub(crate) use self::cover::name_of;
-pub use self::event::{TraceEvent, TraceLane, TracePosition, TraceRequest, TracedRecord};
+pub use self::event::{
+    TraceEvent, TraceLane, TracePosition, TraceRequest, TracedCopy, TracedRecord,
+};
 pub(crate) use self::filter::Filter;
 pub(crate) use self::search::LogSearch;
 

@@ -13,6 +13,7 @@ use weft_proto::wire::record::RecordKind;
 
 use super::auditable::Auditable;
 use super::{Invalidation, OPEN_WRITE_REASON, OpenWrites, REGION_FLUSH_REASON, Repeats};
+use crate::key_trace::TracedCopy;
 use crate::reserved::FIRST_LINK_REASON;
 use crate::types::Figure;
 
@@ -59,6 +60,8 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
     fn void_snapshots(&self);
     /// Returns the tags of a key's entry, if it has one. This does not count as a read.
     fn tags_of(&self, hash: KeyHash, key: &[u8]) -> Option<Vec<u32>>;
+    /// Describes a key's entry for a trace. This does not count as a read.
+    fn copy_of(&self, key: &[u8]) -> TracedCopy;
     /// Returns `true` if single-key writes of `key` are published.
     fn publishes(&self, key: &[u8]) -> bool;
     /// Increments the handle count, which starts at one. Returns `false` if it has already reached

@@ -1,17 +1,21 @@
-//! Read access to a replica's encoded values, for audits.
+//! Read access to a replica's encoded values, for audits and traces.
 //!
 //! Digests cover the writers, fields and bytes of a key's entries. They omit deadlines, which each
 //! replica measures on its own clock.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, UNIX_EPOCH};
 
 use weft_proto::id::KeyHash;
 use weft_proto::rng::mix;
 
 use super::crdt::field_range;
 use super::entry::Entry;
+use super::expiry::NEVER;
 use super::namespace::{ReplicaShared, ReplicaTable};
+use super::write_time::time_of;
+use crate::key_trace::TracedCopy;
 use crate::types::Digest;
 
 /// One open replica.
@@ -85,6 +89,27 @@ impl AuditedReplica {
             digest.update(entry.value());
         }
         found.iter().map(Entry::fingerprint).reduce(|writes, write| mix(writes) ^ write)
+    }
+
+    /// Describes a key for a trace. `wall` is `now` as the time since the Unix epoch.
+    pub(crate) fn copy_of(
+        &self,
+        (hash, key): (KeyHash, &[u8]),
+        now: u64,
+        wall: Duration,
+    ) -> TracedCopy {
+        let mut found = None;
+        self.0.storage.walk(field_range(hash.0), now, |_, entries| {
+            for entry in entries.iter().filter(|entry| entry.key() == key) {
+                let (version, deadline) = found.unwrap_or_default();
+                found = Some((entry.written_version().max(version), entry.deadline.max(deadline)));
+            }
+            true
+        });
+        let Some((version, deadline)) = found else { return TracedCopy::new("absent", None, None) };
+        let age = (UNIX_EPOCH + wall).duration_since(time_of(version)).unwrap_or_default();
+        let left = (deadline != NEVER).then(|| Duration::from_nanos(deadline.saturating_sub(now)));
+        TracedCopy::new("replicated", Some(age), left)
     }
 
     /// Changes the bytes of a value and its key but not its version, which anti-entropy cannot detect.

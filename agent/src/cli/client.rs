@@ -342,8 +342,13 @@ impl Client {
             error => error.to_string(),
         };
         let has_port = self.base.parse::<Uri>().is_ok_and(|url| url.port().is_some());
-        let hint =
-            if has_port { "" } else { "; --agent has no port, so 80 was used instead of 7980" };
+        let hint = match error {
+            _ if !has_port => "; --agent has no port, so 80 was used instead of 7980",
+            ureq::Error::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                "; run `weft agent` in your mesh, or give an agent's address with --agent"
+            }
+            _ => "",
+        };
         let message = format!("no response from the agent at {}: {problem}{hint}", self.base);
         Failure::new(UNREACHABLE, message)
     }

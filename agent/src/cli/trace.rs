@@ -1,4 +1,4 @@
-//! `weft trace`: follows one key's invalidations on every peer.
+//! `weft trace`: shows every peer's copy of one key, and follows its invalidations.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -14,34 +14,38 @@ use super::namespace::NamespaceArg;
 use super::output::{self, Format, PipeState, printable};
 use crate::http::check_key_length;
 use crate::http::types::Report;
-use crate::http::types::trace::{LaneRow, RecordRow, TraceDocument, TraceRequest};
+use crate::http::types::trace::{LaneRow, RecordRow, TraceDocument, TraceRequest, ago};
 
 /// Each request also renews the filters.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Peers have few filters, so this command's one expires soon after it exits.
 const FILTER_TTL_MS: u64 = 10_000;
-/// How long `--for` is extended while peers search their logs for earlier records.
+/// How long the first lines wait, even beyond `--for`, for peers to search their logs.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of peers named in a line about an earlier record.
 const NAMED_PEERS_MAX: usize = 8;
 
-/// Follow one key's invalidations on every peer.
+/// Show why a key is stale: each peer's copy, and the key's invalidations.
 ///
-/// Prints where a record for the key is published, sent and applied (direct, relayed, or repaired
-/// from another peer), along with flushes, refused fills and overtaken writes. Tag, prefix, pattern
-/// and namespace invalidations are included if they cover the key. Reasons are shown, and values
-/// never are. Earlier records come from the peers' logs and have no times.
+/// Begins with one line per peer: whether it holds the key, for how long it has, when that expires,
+/// and its last invalidation. Peers that are silent or run an older release are named.
 ///
-/// Each time is the gap since the previous event of the same peer, on that peer's clock. Neither
-/// the times nor the order of lines show latency between peers: use `weft rtt` for that.
+/// Then prints where a record for the key is published, sent and applied (direct, relayed, or
+/// repaired from another peer), along with flushes, refused fills and overtaken writes. Tag, prefix,
+/// pattern and namespace invalidations are included if they cover the key. Reasons are shown, and
+/// values never are. Records and events from before the command have their age.
 ///
-/// Runs until Ctrl-C or --for. Peers that are silent or run an older release are listed. With
-/// --output json, each line is a response of POST /v1/trace that has something new.
+/// A time with `+` is the gap since the previous event of the same peer, on that peer's clock.
+/// Neither the times nor the order of lines show latency between peers: use `weft rtt` for that.
+///
+/// Runs until Ctrl-C or --for. With --output json, each line is a response of POST /v1/trace that
+/// has something new.
 ///
 /// Exits 4 if no peer traces the key.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
+  weft trace --namespace users --for 0s 42
   weft trace --namespace users 42
   weft trace --namespace users --for 30s --output json 42
   weft trace --namespace sessions --hex 00ff10
@@ -59,7 +63,7 @@ pub(super) struct TraceArgs {
     hex: bool,
     /// Stop after this time
     ///
-    /// With 0s, prints the earlier records and any buffered events.
+    /// With 0s, prints each peer's copy, the earlier records and any buffered events.
     #[arg(long = "for", value_name = "DURATION", value_parser = crate::config::duration::parse)]
     duration: Option<Duration>,
     #[command(flatten)]
@@ -84,23 +88,26 @@ pub(super) fn run(args: &TraceArgs) -> Result<ExitCode, Failure> {
         let is_last = args.duration.is_some_and(|limit| elapsed >= limit + grace);
         if is_first {
             args.namespace.warn_if_default();
-            output::diagnostic(&heading(&document));
         }
-        let has_earlier = document.lanes.iter().any(|lane| !lane.earlier.is_empty());
-        let lines = screen.update(&document, is_last);
+        has_traced |= document.lanes.iter().any(|lane| problem(lane).is_none());
+        let may_trace = !is_last && document.lanes.iter().any(|it| it.report == Report::Pending);
+        let had_begun = screen.has_begun;
+        let lines = screen.update(&document, is_last || elapsed >= grace);
+        let has_news = document.lanes.iter().any(|it| it.earlier.len() + it.events.len() > 0);
         let text = match format {
             Format::Table => lines,
-            Format::Json if is_first || has_earlier || !lines.is_empty() => {
+            Format::Json if is_first || has_news || !lines.is_empty() => {
                 format!("{}\n", response.document)
             }
             Format::Json => String::new(),
         };
         let is_closed = output::print_as(format, &text)? == PipeState::Closed;
-        has_traced |= document.lanes.iter().any(|lane| problem(lane).is_none());
-        let may_trace = !is_last && document.lanes.iter().any(|it| it.report == Report::Pending);
         if !has_traced && !may_trace {
             let problem = "no peer traces the key; stop other traces, or run `weft doctor`";
             return Err(Failure::new(super::exit::AGENT, problem.to_owned()));
+        }
+        if screen.has_begun && !had_begun && !is_last {
+            output::diagnostic(&heading(&document));
         }
         if is_closed || is_last {
             return Ok(ExitCode::SUCCESS);
@@ -127,7 +134,7 @@ impl TraceArgs {
 fn heading(document: &TraceDocument) -> String {
     let tracing = document.lanes.iter().filter(|lane| problem(lane).is_none()).count();
     format!(
-        "tracing on {tracing} of {} peers; each time is the gap since the same peer's previous \
+        "tracing on {tracing} of {} peers; a time with + is the gap since the same peer's previous \
          event, not a latency",
         document.lanes.len()
     )
@@ -145,12 +152,23 @@ fn problem(lane: &LaneRow) -> Option<(&'static str, &'static str)> {
     Some((lane.report.label(), explanation))
 }
 
+/// Returns the state of a peer's copy, as a word and an explanation.
+fn copy(lane: &LaneRow) -> (&str, &str) {
+    let too_old = ("unsupported", "it or the agent is too old to report its copy; upgrade it");
+    let failure = problem(lane).filter(|_| !lane.full).unwrap_or(too_old);
+    lane.copy.as_ref().map_or(failure, |copy| (&copy.state, &copy.text))
+}
+
 /// Turns successive responses into lines of text.
 #[derive(Default)]
 struct Screen {
     peers: BTreeMap<String, PeerState>,
     /// The earlier records that have not been printed, each with the peers that have logged it.
     earlier: Vec<(RecordRow, Vec<String>)>,
+    /// The events that wait for the first lines, for at most [`SEARCH_TIMEOUT`].
+    events: Vec<String>,
+    /// Whether each peer's copy has been printed.
+    has_begun: bool,
 }
 
 #[derive(Default)]
@@ -161,29 +179,43 @@ struct PeerState {
 }
 
 impl Screen {
-    fn update(&mut self, document: &TraceDocument, is_last: bool) -> String {
+    /// Returns nothing until the first call that `is_due`, because the copies come first and their
+    /// last invalidations depend on the searches.
+    fn update(&mut self, document: &TraceDocument, is_due: bool) -> String {
         let mut lanes: Vec<_> = document.lanes.iter().collect();
         self.peers.retain(|name, _| lanes.iter().any(|lane| lane.peer == *name));
         lanes.iter().for_each(|lane| self.merge_earlier(lane));
+        let width = lanes.iter().map(|lane| lane.peer.len()).max().unwrap_or_default();
         let mut lines = Vec::new();
-        if is_last || !lanes.iter().any(|lane| lane.searching) {
+        for lane in lanes.iter().filter(|_| !self.has_begun) {
+            // Its line below has any problem except `full`.
+            let state = self.peers.entry(lane.peer.clone()).or_default();
+            state.problem = problem(lane).filter(|_| !lane.full || !is_due);
+            let (word, text) = copy(lane);
+            lines.push(format!("{:width$}  {word:<11}  {text}", lane.peer));
+        }
+        // Show a publisher before its receivers.
+        lanes.sort_by_key(|lane| !lane.events.iter().any(|event| event.event == "publish"));
+        for lane in lanes {
+            let state = self.peers.entry(lane.peer.clone()).or_default();
+            state.update(lane, |gap, event, text| {
+                self.events.push(format!("{:width$}  {gap:>12}  {event:<15}  {text}", lane.peer));
+            });
+        }
+        self.has_begun |= is_due;
+        if !self.has_begun {
+            return String::new();
+        }
+        if is_due {
             lines.extend(self.earlier.drain(..).map(|(record, peers)| {
                 let mut holders = peers.join(", ");
                 if peers.len() > NAMED_PEERS_MAX {
                     holders = format!("{} peers", peers.len());
                 }
-                format!("earlier, logged on {holders}: {}", record.text)
+                format!("{}, logged on {holders}: {}", ago(record.age_ms), record.text)
             }));
         }
-        // Show a publisher before its receivers.
-        lanes.sort_by_key(|lane| !lane.events.iter().any(|event| event.event == "publish"));
-        let width = lanes.iter().map(|lane| lane.peer.len()).max().unwrap_or_default();
-        for lane in lanes {
-            let state = self.peers.entry(lane.peer.clone()).or_default();
-            state.update(lane, |gap, event, text| {
-                lines.push(format!("{:width$}  {gap:>12}  {event:<15}  {text}", lane.peer));
-            });
-        }
+        lines.append(&mut self.events);
         lines.iter().map(|line| printable(line) + "\n").collect()
     }
 
@@ -199,9 +231,12 @@ impl Screen {
                 next
             });
             let (known, peers) = &mut self.earlier[index];
+            // A peer that needed a repair has logged it late.
+            let age_ms = known.age_ms.max(record.age_ms);
             if known.possible {
                 known.clone_from(record);
             }
+            known.age_ms = age_ms;
             peers.push(lane.peer.clone());
             next = index + 1;
         }
@@ -230,7 +265,8 @@ impl PeerState {
         for event in &lane.events {
             let previous = self.previous_us.replace(event.at_us);
             let gap = previous.map(|previous| gap(event.at_us.saturating_sub(previous)));
-            line(gap.as_deref().unwrap_or("-"), &event.event, &event.text);
+            let time = if event.earlier { Some(ago(event.age_ms)) } else { gap };
+            line(time.as_deref().unwrap_or("-"), &event.event, &event.text);
         }
     }
 }
@@ -244,7 +280,7 @@ fn gap(micros: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::types::trace::TraceEventRow;
+    use crate::http::types::trace::{CopyRow, TraceEventRow};
 
     fn lane(peer: &str, events: &[(u64, &str)]) -> LaneRow {
         let row = |&(at_us, event): &(u64, &str)| TraceEventRow {
@@ -259,13 +295,52 @@ mod tests {
 
     /// Returns the lines for a response, with single spaces between their columns.
     fn lines(screen: &mut Screen, lanes: Vec<LaneRow>) -> Vec<String> {
-        let text = screen.update(&TraceDocument { lanes, ..TraceDocument::default() }, false);
+        let is_due = !lanes.iter().any(|lane| lane.searching);
+        let text = screen.update(&TraceDocument { lanes, ..TraceDocument::default() }, is_due);
         text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+    }
+
+    fn begun() -> Screen {
+        Screen { has_begun: true, ..Screen::default() }
+    }
+
+    #[test]
+    fn trace_begins_with_one_line_per_peer_once_every_search_has_ended() {
+        let copy =
+            CopyRow { state: "cached".into(), text: "for 1.0s".into(), ..CopyRow::default() };
+        let lanes = |searching, events| {
+            vec![
+                LaneRow { copy: Some(copy.clone()), searching, ..lane("a", events) },
+                LaneRow { copy: Some(copy.clone()), full: true, ..lane("b", &[]) },
+                LaneRow { report: Report::Silent, ..lane("c", &[]) },
+                lane("d", &[]),
+            ]
+        };
+        let mut screen = Screen::default();
+        assert!(lines(&mut screen, lanes(true, &[(70, "apply")])).is_empty());
+        let expected = [
+            "a cached for 1.0s",
+            "b cached for 1.0s",
+            "c silent it does not answer; run `weft doctor`",
+            "d unsupported it or the agent is too old to report its copy; upgrade it",
+            "a - apply key b/1",
+            "b full it traces too many keys; stop a trace",
+        ];
+        assert_eq!(lines(&mut screen, lanes(false, &[])), expected);
+        assert!(lines(&mut screen, lanes(false, &[])).is_empty());
+    }
+
+    #[test]
+    fn trace_ages_have_two_units() {
+        let ages = [None, Some(99), Some(59_999), Some(60_000), Some(3_599_999), Some(90_060_000)];
+        let expected =
+            ["earlier", "0.0s ago", "59.9s ago", "1m00s ago", "59m59s ago", "25h01m ago"];
+        assert_eq!(ages.map(ago), expected);
     }
 
     #[test]
     fn trace_times_are_gaps_within_one_peer() {
-        let mut screen = Screen::default();
+        let mut screen = begun();
         let lanes =
             vec![lane("a", &[(70, "apply")]), lane("b", &[(900, "publish"), (912, "send")])];
         let expected = ["b - publish key b/1", "b +0.012 ms send key b/1", "a - apply key b/1"];
@@ -284,7 +359,7 @@ mod tests {
 
     #[test]
     fn trace_lists_a_peer_when_its_state_changes() {
-        let mut screen = Screen::default();
+        let mut screen = begun();
         let mut words = |report, full| {
             let lines = lines(&mut screen, vec![LaneRow { report, full, ..lane("a", &[]) }]);
             lines.iter().filter_map(|line| line.split(' ').nth(1)).collect::<String>()
@@ -303,8 +378,7 @@ mod tests {
                 |&seq: &u64| RecordRow { seq, text: format!("r{seq}"), ..RecordRow::default() };
             LaneRow { earlier: seqs.iter().map(record).collect(), ..lane(peer, &[]) }
         };
-        let (mut screen, searching) =
-            (Screen::default(), LaneRow { searching: true, ..lane("b", &[]) });
+        let (mut screen, searching) = (begun(), LaneRow { searching: true, ..lane("b", &[]) });
         assert!(lines(&mut screen, vec![logged("a", &[1, 3]), searching]).is_empty());
         let expected = [
             "earlier, logged on a, b: r1",

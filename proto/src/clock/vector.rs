@@ -14,7 +14,8 @@ use std::str::FromStr;
 ///
 /// A clock that was read from a causal namespace also carries receipts, which identify the key and
 /// the writes that the read found. Cloning, [merging](Self::merge) and the text form keep them, the
-/// latter as pairs with the counter zero. They play no part in comparisons.
+/// latter as pairs with the counter zero. They play no part in comparisons. To show a clock to a
+/// person, format it with `{:#}`, which omits them.
 ///
 /// # Examples
 ///
@@ -182,7 +183,8 @@ impl fmt::Display for VectorClock {
             return f.write_str("0");
         }
         // Earlier releases ignore pairs with the counter zero.
-        let receipts = self.receipts.iter().flatten().map(|&word| (word, 0));
+        let receipts = if f.alternate() { &[][..] } else { &self.receipts };
+        let receipts = receipts.iter().flatten().map(|&word| (word, 0));
         for (index, (actor, counter)) in self.iter().chain(receipts).enumerate() {
             let separator = if index == 0 { "" } else { "," };
             write!(f, "{separator}{actor:x}:{counter:x}")?;
@@ -193,7 +195,7 @@ impl fmt::Display for VectorClock {
 
 impl fmt::Debug for VectorClock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "VectorClock({self})")
+        write!(f, "VectorClock({self:#})")
     }
 }
 
@@ -275,6 +277,7 @@ mod tests {
         merged.merge(&"1:2,a:0,0:0,c:0,d:0".parse().unwrap());
         assert_eq!((&merged, merged.receipts()), (&plain, &[[0xa, 0, 0xc, 0xd]][..]));
         assert_eq!(merged.to_string(), "1:2,a:0,0:0,c:0,d:0");
+        assert_eq!(format!("{merged:#} {merged:?}"), "1:2 VectorClock(1:2)");
     }
 
     #[test]

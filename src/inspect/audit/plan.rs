@@ -56,7 +56,10 @@ fn plan_namespace(
     }
     if !without.is_empty() {
         let names = names(report, &without);
-        gaps.push(format!("no digest function on {names}; set one with `CacheBuilder::audit`"));
+        gaps.push(format!(
+            "no digest function on {names}; Python caches have none, so compare a key's copies with \
+             `weft trace`, and a Rust cache needs `CacheBuilder::audit`"
+        ));
     }
     if !others.is_empty() {
         let names = names(report, &others);

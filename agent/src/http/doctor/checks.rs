@@ -59,6 +59,9 @@ fn definitions(evidence: &Evidence) -> Vec<Definition> {
 
 pub(super) fn judge(evidence: &Evidence) -> Vec<Check> {
     let reported = reported(evidence);
+    let own = evidence.reports().flat_map(|(_, report)| &report.findings);
+    let critical: BTreeSet<&str> =
+        own.filter(|it| it.severity == Critical).map(|it| it.code.as_str()).collect();
     let is_cut_off = evidence.broker.as_ref().is_some_and(|broker| !broker.connected);
     let checks = definitions(evidence).into_iter().map(|(name, title, derive)| {
         if is_cut_off && DELIVERY_CHECKS.contains(&name) {
@@ -85,6 +88,10 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Check> {
             Some(_) => (CheckStatus::Warning, counted),
         };
         findings.truncate(FINDINGS_MAX);
+        // A check can fail although every peer serves. Only an unhealthy peer is critical.
+        for finding in findings.iter_mut().filter(|it| !critical.contains(it.code.as_str())) {
+            finding.severity = finding.severity.min(Warning);
+        }
         Check { name: name.to_owned(), title: title.to_owned(), status, detail, findings }
     });
     checks.collect()

@@ -97,6 +97,23 @@ fn commits_are_compared_only_between_peers_that_announce_one() {
 }
 
 #[test]
+fn failed_check_is_critical_only_if_a_peer_is_unhealthy() {
+    let severities = |change: fn(&mut Peer)| {
+        let mut evidence = healthy();
+        change(evidence.peers.get_mut("b").expect("a peer"));
+        let failed = judge(&evidence).into_iter().filter(|check| check.status == Failed);
+        failed.flat_map(|check| check.findings).map(|it| it.severity).collect::<Vec<_>>()
+    };
+    fn add(peer: &mut Peer, code: &str, severity: Severity) {
+        report(peer).findings.push(Finding::new(code, severity, "", "").about("gone"));
+    }
+    let skew = |peer: &mut Peer| peer.clock = Some(Clock { offset_us: 9_000_000, error_us: 1 });
+    assert_eq!(severities(skew), [Severity::Warning]);
+    assert_eq!(severities(|b| add(b, "member_down", Severity::Warning)), [Severity::Warning]);
+    assert_eq!(severities(|b| add(b, "isolated", Severity::Critical)), [Severity::Critical]);
+}
+
+#[test]
 fn unknown_findings_keep_their_severity_and_refuted_suspicion_is_ignored() {
     let finding = |code, severity| {
         verdict("b", |peer| report(peer).findings.push(Finding::new(code, severity, "", "")))

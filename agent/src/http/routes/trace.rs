@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use weft::inspect::{self, InspectError, TraceEvent, TraceLane, TracedRecord};
+use weft::inspect::{self, InspectError, TraceEvent, TraceLane, TracedCopy, TracedRecord};
 use weft_proto::id::Namespace;
 
 use crate::http::body::JsonBody;
@@ -15,7 +15,8 @@ use crate::http::fleet::ask_all;
 use crate::http::params;
 use crate::http::state::Admin;
 use crate::http::types::trace::{
-    LaneRow, RecordRow, TraceCursor, TraceDocument, TraceEventRow, TraceRequest,
+    CopyRow, LaneRow, RecordRow, TraceCursor, TraceDocument, TraceEventRow, TraceRequest, ago,
+    brief,
 };
 use crate::http::types::{Report, SCHEMA};
 
@@ -62,6 +63,13 @@ fn document(namespace: String, answers: Answers, after: &TraceCursor) -> TraceDo
         if let Some(known) = lane.tags {
             tags.get_or_insert_default().extend(known);
         }
+        let is_first = !after.lanes.contains_key(&peer);
+        let event = |event: TraceEvent| TraceEventRow {
+            earlier: is_first,
+            age_ms: lane.now_us.map(|now_us| now_us.saturating_sub(event.at_us) / 1_000),
+            ..event_row(event, &unsupported)
+        };
+        let last = lane.last_invalidation.map(record_row);
         lanes.push(LaneRow {
             peer,
             report,
@@ -70,11 +78,27 @@ fn document(namespace: String, answers: Answers, after: &TraceCursor) -> TraceDo
             lost: lane.lost,
             searching: lane.searching,
             earlier: lane.earlier.into_iter().map(record_row).collect(),
-            events: lane.events.into_iter().map(|event| event_row(event, &unsupported)).collect(),
+            events: lane.events.into_iter().map(event).collect(),
+            copy: lane.copy.map(|copy| copy_row(copy, last)),
         });
     }
     cursor.tags = tags.map(|tags| tags.into_iter().take(TAGS_MAX).collect());
     TraceDocument { schema: SCHEMA, namespace, lanes, cursor }
+}
+
+fn copy_row(copy: TracedCopy, last_invalidation: Option<RecordRow>) -> CopyRow {
+    let TracedCopy { state, age_ms, expires_in_ms, .. } = copy;
+    let held = match (age_ms.map(brief), expires_in_ms.map(brief)) {
+        (None, _) => String::new(),
+        (Some(age), Some(left)) => format!("for {age}, expires in {left}; "),
+        (Some(age), None) if state == "stale" => format!("loaded {age} ago; "),
+        (Some(age), None) => format!("for {age}, never expires; "),
+    };
+    let text = match &last_invalidation {
+        Some(last) => format!("{held}last invalidated {} by {}", ago(last.age_ms), last.text),
+        None => format!("{held}no known invalidation"),
+    };
+    CopyRow { state, age_ms, expires_in_ms, last_invalidation, text }
 }
 
 fn event_row(event: TraceEvent, unsupported: &BTreeSet<String>) -> TraceEventRow {
@@ -84,13 +108,13 @@ fn event_row(event: TraceEvent, unsupported: &BTreeSet<String>) -> TraceEventRow
         at_us: event.at_us,
         receivers: (event.event == "send").then_some(event.receivers),
         event: event.event,
-        text: String::new(),
         record: event.record.map(record_row),
         route: event.route.filter(|_| is_route_known),
         from: event.from,
         to: event.to,
         multicast: event.multicast,
         cause: event.cause,
+        ..TraceEventRow::default()
     };
     row.text = describe_event(&row);
     row
@@ -112,6 +136,7 @@ fn record_row(record: TracedRecord) -> RecordRow {
         region,
         soft,
         possible,
+        age_ms: record.age_ms,
         text,
     };
     RecordRow { text: describe_record(&row, ""), ..row }

@@ -67,6 +67,25 @@ pub(crate) struct LaneRow {
     pub(crate) earlier: Vec<RecordRow>,
     /// Oldest first.
     pub(crate) events: Vec<TraceEventRow>,
+    /// Null if the peer has not answered, or runs 0.1.2 or earlier.
+    pub(crate) copy: Option<CopyRow>,
+}
+
+/// What one peer holds of the key, without the value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub(crate) struct CopyRow {
+    /// `cached`, `stale` (expired or softly invalidated, but still served), `replicated`, `loading`,
+    /// `absent` or `no_cache` (the peer has no shared namespace of this name).
+    pub(crate) state: String,
+    /// The time since the value's load or write began.
+    pub(crate) age_ms: Option<u64>,
+    /// Null without a fresh value, or if it never expires.
+    pub(crate) expires_in_ms: Option<u64>,
+    /// The newest record that is known to cover the key, and that the peer has published or applied.
+    pub(crate) last_invalidation: Option<RecordRow>,
+    /// The times in words, such as `for 3m12s, expires in 1m48s; no known invalidation`. Not escaped.
+    pub(crate) text: String,
 }
 
 /// One event on one peer.
@@ -76,6 +95,12 @@ pub(crate) struct TraceEventRow {
     /// Microseconds since this peer installed the filter, on its own clock. Times of different
     /// lanes are not comparable.
     pub(crate) at_us: u64,
+    /// Whether the peer had buffered the event before its first response to this reader, usually
+    /// for another trace of the key.
+    #[serde(default)]
+    pub(crate) earlier: bool,
+    /// The time since the event. Null if the peer runs 0.1.2 or earlier.
+    pub(crate) age_ms: Option<u64>,
     /// `publish`, `send`, `apply`, `skip` (the record targets other peers), `flush`,
     /// `fill_refused` or `write_overtaken`.
     pub(crate) event: String,
@@ -116,6 +141,9 @@ pub(crate) struct RecordRow {
     pub(crate) soft: bool,
     /// Whether the record only may cover the key, because the key's tags are unknown.
     pub(crate) possible: bool,
+    /// In `earlier` and `last_invalidation`, the time since the peer published or received it. Null
+    /// if the peer runs 0.1.2 or earlier.
+    pub(crate) age_ms: Option<u64>,
     /// The other fields in words, such as `a/7 tag "staff": reorganised`. Not escaped.
     pub(crate) text: String,
 }
@@ -150,4 +178,18 @@ pub(crate) struct InvalidatedRow {
     /// Replaces `key` if that is not valid UTF-8.
     pub(crate) key_hex: Option<String>,
     pub(crate) count: u64,
+}
+
+/// Returns `3m12s ago`, or `earlier` if the age is unknown.
+pub(crate) fn ago(age_ms: Option<u64>) -> String {
+    age_ms.map_or_else(|| "earlier".to_owned(), |age_ms| format!("{} ago", brief(age_ms)))
+}
+
+/// Formats a duration with its two largest units.
+pub(crate) fn brief(millis: u64) -> String {
+    match millis / 1_000 {
+        seconds @ ..60 => format!("{seconds}.{}s", millis / 100 % 10),
+        seconds @ ..3_600 => format!("{}m{:02}s", seconds / 60, seconds % 60),
+        seconds => format!("{}h{:02}m", seconds / 3_600, seconds / 60 % 60),
+    }
 }

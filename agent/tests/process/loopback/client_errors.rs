@@ -141,6 +141,13 @@ fn client_times_out_if_the_agent_accepts_no_connections() {
     assert_exit(&refused, EXIT_UNREACHABLE, &[&addr, "--timeout"]);
 }
 
+#[test]
+fn client_without_an_agent_says_how_to_reach_one() {
+    let address = ports::reserve().to_string();
+    let refused = weft(&["status", "--agent", &address]);
+    assert_exit(&refused, EXIT_UNREACHABLE, &[&address, "run `weft agent`", "--agent"]);
+}
+
 /// Starts two agents that are each other's seeds, each with one extra flag.
 fn agent_pair(first: [&str; 2], second: [&str; 2]) -> [Agent; 2] {
     let addr = ports::reserve();

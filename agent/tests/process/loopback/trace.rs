@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft::{EntryOptions, Mesh, Raw, Versioned, Written};
@@ -10,7 +11,7 @@ use weft_test_support::wait_until;
 
 use super::{peer, start};
 use crate::agents::Agent;
-use crate::support::{NAMESPACE, TIMEOUT, WEFT, loopback_agent, loopback_mesh, weft};
+use crate::support::{NAMESPACE, TIMEOUT, WEFT, loopback_agent, loopback_mesh, weft, weft_at};
 
 fn post(agent: &Agent, body: &Value) -> Value {
     let response = agent.request("POST", "/v1/trace", &body.to_string()).expect("a trace");
@@ -29,7 +30,9 @@ pub(crate) fn install(agent: &Agent, key: &[u8], peers: usize) {
 
 /// Returns the peer, event and description in a line of `weft trace`.
 pub(crate) fn columns(line: &str) -> (&str, &str, &str) {
-    let is_time = |cell: &str| cell == "-" || cell.starts_with('+');
+    let is_word = |text: &str| !text.contains(' ');
+    let is_age = |cell: &str| cell == "earlier" || cell.strip_suffix(" ago").is_some_and(is_word);
+    let is_time = |cell: &str| cell == "-" || cell.starts_with('+') || is_age(cell);
     let mut cells =
         line.split("  ").map(str::trim).filter(|cell| !cell.is_empty() && !is_time(cell));
     let mut next = || cells.next().unwrap_or_default();
@@ -78,7 +81,7 @@ async fn reason_appears_in_the_debug_log_and_the_trace() {
     invalidate(&agent, json!({"keys": ["ann"], "reason": "renamed"}));
     let text =
         trace_until(&agent, &[b"ann"], |text| text.contains("apply") && text.contains("a, web"));
-    assert!(text.contains("earlier, logged on a, web: web/1 key: before\n"), "{text}");
+    assert!(text.contains("s ago, logged on a, web: web/1 key: before\n"), "{text}");
     let lines: Vec<_> = text.lines().map(columns).collect();
     assert!(lines.contains(&("a", "publish", "a/1 key: renamed")), "{text}");
     assert!(lines.contains(&("a", "send", "a/1 key, direct to web: renamed")), "{text}");
@@ -90,6 +93,69 @@ async fn reason_appears_in_the_debug_log_and_the_trace() {
             agent.log().lines().any(is_logged)
         });
     }
+}
+
+/// Returns the lines of a trace, with single spaces and with `#` for each duration.
+fn without_times(text: &str) -> Vec<String> {
+    let word = |word: &str| match word.trim_start_matches(|c| "0123456789.hms".contains(c)) {
+        rest if word.starts_with(|c: char| c.is_ascii_digit()) => format!("#{rest}"),
+        _ => word.to_owned(),
+    };
+    text.lines().map(|line| Vec::from_iter(line.split_whitespace().map(word)).join(" ")).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trace_begins_with_the_copy_on_each_peer() {
+    let (agent, web) = agent_and_service().await;
+    let job = start(peer("weft", "job").seed(agent.mesh().to_string())).await;
+    wait_until("membership converges", TIMEOUT, || {
+        [&web, &job].iter().all(|mesh| mesh.status().members_alive == 3 && mesh.status().joined)
+    });
+    let users = web.cache_builder::<&str>(NAMESPACE).time_to_live(Duration::from_secs(3_000));
+    let (users, _unused) = (users.build().unwrap(), job.cache::<&str>(NAMESPACE).unwrap());
+    users.invalidate("ann").reason("signed up").acked(2).await.unwrap();
+    assert!(users.reserve("ann").fill("s3cret") && users.reserve("bob").fill("s3cret"));
+
+    let text = trace_until(&agent, &[b"ann"], |text| !text.contains("silent"));
+    let last = "last invalidated # ago by web/1 key: signed up";
+    let expected = [
+        format!("a no_cache {last}"),
+        format!("job absent {last}"),
+        format!("web cached for #, expires in #; {last}"),
+        "# ago, logged on a, job, web: web/1 key: signed up".to_owned(),
+    ];
+    assert_eq!(without_times(&text), expected);
+    assert!(!text.contains("s3cret"));
+
+    let text = trace_until(&agent, &[b"bob"], |text| !text.contains("silent"));
+    assert_eq!(without_times(&text)[2], "web cached for #, expires in #; no known invalidation");
+    let lane = post(&agent, &json!({"namespace": NAMESPACE, "key": "bob"}))["lanes"][2].take();
+    let [age, left] = ["age_ms", "expires_in_ms"].map(|it| lane["copy"][it].as_u64().unwrap());
+    assert!((age + left).abs_diff(3_000_000) < 1_000, "{lane}");
+    assert_eq!((users.stats().hits, users.stats().misses), (0, 0));
+}
+
+#[test]
+fn trace_shows_a_replicated_value_that_was_never_read() {
+    let agent = Agent::start(loopback_agent("a").with("--replicated", NAMESPACE));
+    wait_until("the value is written", TIMEOUT, || {
+        weft_at(agent.http(), &["set", "-n", NAMESPACE, "ann", "s3cret", "--ttl", "1h"]).0 == 0
+    });
+    let text = trace_until(&agent, &[b"ann"], |text| text.contains("a/"));
+    let copy = &without_times(&text)[0];
+    assert!(copy.starts_with("a replicated for #, expires in #; last invalidated"), "{text}");
+    let text = trace_until(&agent, &[b"bob"], |_| true);
+    assert_eq!(without_times(&text), ["a absent no known invalidation"]);
+}
+
+#[test]
+fn second_trace_dates_the_events_of_the_first() {
+    let agent = Agent::start(loopback_agent("a"));
+    install(&agent, b"ann", 1);
+    invalidate(&agent, json!({"keys": ["ann"]}));
+    let text = trace_until(&agent, &[b"ann"], |text| text.contains("publish"));
+    let expected = ["a no_cache last invalidated # ago by a/1 key", "a # ago publish a/1 key"];
+    assert_eq!(without_times(&text)[..2], expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -202,7 +268,7 @@ fn trace_fails_if_no_peer_has_a_free_filter() {
             .request("POST", "/v1/trace", &format!(r#"{{"namespace":"n","key":"{key}"}}"#))
             .unwrap();
     }
-    let (code, _, error) =
-        crate::support::weft_at(agent.http(), &["trace", "-n", "n", "other", "--for", "1s"]);
+    let (code, text, error) = weft_at(agent.http(), &["trace", "-n", "n", "other", "--for", "1s"]);
+    assert_eq!(text.lines().map(|line| columns(line).1).collect::<Vec<_>>(), ["no_cache", "full"]);
     assert!(code == 4 && error.contains("stop other traces"), "{code}: {error}");
 }

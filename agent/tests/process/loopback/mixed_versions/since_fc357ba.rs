@@ -10,7 +10,8 @@ use crate::diagnosis::Diagnosis;
 use crate::loopback::causal::{get, succeed};
 use crate::loopback::fleet::wait_for_fleet;
 use crate::loopback::resp::wait_for_leader;
-use crate::support::{TIMEOUT, WEFT, wait_for_agreement};
+use crate::loopback::trace;
+use crate::support::{NAMESPACE, TIMEOUT, WEFT, wait_for_agreement};
 
 fn post(agent: &Agent, path: &str, body: &Value) -> Value {
     let response = agent.request("POST", path, &body.to_string()).expect("the request succeeds");
@@ -117,5 +118,22 @@ fn causal_namespace_keeps_a_sibling_of_each_version() {
             let kept = get(agent, "/v1/values/siblings?namespace=lists&key=ann");
             [0, 1].map(|index| &kept["siblings"][index]["value"]) == ["tea", "jam"]
         });
+    }
+}
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn trace_names_the_peer_that_is_too_old_to_report_its_copy() {
+    let old = Agent::start(spec(&released(), "old", &[]));
+    let new = Agent::start(spec(WEFT, "new", &["--seed", &old.mesh().to_string()]));
+    let agents = [old, new];
+    wait_for_agreement(&agents);
+    trace::install(&agents[1], b"ann", 2);
+    agents[0].invalidate(NAMESPACE, &["ann"]).expect("publish the record");
+    for (agent, new_state) in agents.iter().zip(["unsupported", "no_cache"]) {
+        let is_complete = |text: &str| text.contains("publish") && text.contains("apply");
+        let text = trace::trace_until(agent, &[b"ann"], is_complete);
+        let states = text.lines().take(2).filter_map(|line| line.split_whitespace().nth(1));
+        assert_eq!(Vec::from_iter(states), [new_state, "unsupported"], "{text}");
     }
 }
