@@ -96,21 +96,24 @@ function checksCard() {
   const checks = value.checks.toSorted(
     (a, b) => STATUSES.indexOf(a.status) - STATUSES.indexOf(b.status),
   );
-  const items = checks.map(({ name, title, status, detail, findings }) =>
-    h(
+  const items = checks.map(({ name, title, status, detail, findings }) => {
+    // As on the other screens, only a critical finding is red.
+    const isMild = status === "failed" && findings.every(({ severity }) => severity !== "critical");
+    const colour = isMild ? "warn" : tone(status);
+    return h(
       "li",
       { key: name },
       h(
         "div.check",
         {},
-        mark(tone(status)),
+        mark(colour),
         h("h3", {}, title),
         h("p.muted", {}, detail),
-        badge(status),
+        badge(status, colour),
       ),
       findingList(findings),
-    ),
-  );
+    );
+  });
   return card({ title: "Checks", note, aside }, h("ul.checks", {}, items));
 }
 

@@ -230,13 +230,12 @@ function cell(events) {
 
 /** @param {TraceEvent} event @param {number} index @param {TraceEvent[]} events Of one record. */
 function eventLine(
-  { event, text, at_us, route, from, receivers, multicast, cause },
+  { event, text, at_us, earlier, route, from, receivers, multicast, cause },
   index,
   [first],
 ) {
-  const time = index
-    ? `+${micros(Math.max(0, at_us - first.at_us))}`
-    : `${(at_us / 1e6).toFixed(3)} s`;
+  const start = earlier ? "earlier" : `${(at_us / 1e6).toFixed(3)} s`;
+  const time = index ? `+${micros(Math.max(0, at_us - first.at_us))}` : start;
   const sent = [receivers && `to ${plural(receivers, "peer")}`, multicast && "to all at once"]
     .filter(Boolean)
     .join(" and ");

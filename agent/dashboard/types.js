@@ -65,6 +65,7 @@
  * @typedef {{
  *   at_us: number, event: string, text: string, record: TraceRecord | null, route: string | null,
  *   from: string | null, receivers: Maybe, multicast: boolean, cause: string | null,
+ *   earlier: boolean,
  * }} TraceEvent
  * @typedef {{
  *   origin: string, boot: number, seq: number, kind: string, subject: string | null,

@@ -25,7 +25,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of peers named in a line about an earlier record.
 const NAMED_PEERS_MAX: usize = 8;
 
-/// Show why a key is stale: each peer's copy, and the key's invalidations.
+/// Show each peer's copy of a key, and follow its invalidations.
 ///
 /// Begins with one line per peer: whether it holds the key, for how long it has, when that expires,
 /// and its last invalidation. Peers that are silent or run an older release are named.

@@ -229,7 +229,8 @@ describe("five agents", () => {
     await tab.assertOnlyText();
     await tab.show("Doctor");
     await tab.click("Run checks");
-    await tab.expect(".checks > li:has(.check .bad) .findings", /<img\/src=x/);
+    await tab.expect(".checks > li:has(.check .warn) .findings", /<img\/src=x/);
+    await tab.expect(".checks .bad", []);
     await tab.assertOnlyText();
     await hostile.start();
     await expectDown([]);

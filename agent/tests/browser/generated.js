@@ -246,7 +246,8 @@ function trace(peers) {
       const path =
         index === 3 ? { route: "repaired", from: "web-2" } : { route: "direct", from: "web-1" };
       const refused = index === 1 && step === 0 ? [event(atUs + 9000, "fill_refused")] : [];
-      return [event(atUs, "apply", { record, ...path }), ...refused];
+      const earlier = index === 3 && step === 0;
+      return [event(atUs, "apply", { record, earlier, ...path }), ...refused];
     });
     const content =
       report === "ok" ? { earlier: [record(2)], events } : { earlier: [], events: [] };

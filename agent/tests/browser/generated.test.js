@@ -174,6 +174,7 @@ describe("generated fleets", () => {
       "",
     ]);
     assert.equal(lanes["web-4"][0], "apply repaired from web-22.400 s");
+    assert.equal(lanes["web-4"][2], "apply repaired from web-2earlier");
     await tab.expect(".lanes .badge", ["silent", "unsupported"]);
   });
 
