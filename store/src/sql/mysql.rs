@@ -8,7 +8,7 @@ use sqlx::{AssertSqlSafe, Executor as _, MySql, MySqlConnection, MySqlPool, Row 
 
 use super::batch::{Batch, NewRow};
 use super::operations::impl_store;
-use super::param_lists::{ROW_OVERHEAD, impl_statements, split};
+use super::param_lists::{ROW_OVERHEAD, impl_statements, split, split_keys};
 use super::session::{Session, Sessions, Setup, commit};
 use super::table::{Index, Layout, check_name, warn_of_missing_index};
 use super::{SqlStore, TableError};
@@ -25,6 +25,9 @@ const IF_READ_ONLY: &str =
 
 const ON_CONFLICT: &str = " ON DUPLICATE KEY UPDATE \
     value = VALUES(value), codec = VALUES(codec), expires_at = VALUES(expires_at)";
+
+/// The settings that limit a transaction's wait for its client, a row's lock and a table's lock.
+const TIMEOUTS: [&str; 3] = ["wait_timeout", "innodb_lock_wait_timeout", "lock_wait_timeout"];
 
 /// An upper bound on the part of a packet that does not depend on its rows.
 const STATEMENT_OVERHEAD: usize = 512;
@@ -77,6 +80,16 @@ impl SqlStore<MySqlPool> {
         Ok(Self { pool, table: table.to_owned(), sessions: Arc::new(sessions) })
     }
 
+    /// Fails if the table stays locked.
+    ///
+    /// MySQL keeps waiting for the lock after the client has gone, so abandoned reads would
+    /// otherwise use up its connections. MariaDB ends such a wait, and ignores the hint.
+    async fn probe_table_lock(&self, connection: &mut MySqlConnection) -> sqlx::Result<()> {
+        let table = &self.table;
+        let probe = format!("SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ 1 FROM {table} LIMIT 0");
+        connection.execute(AssertSqlSafe(probe)).await.map(drop)
+    }
+
     async fn commit_batch(
         &self,
         session: &mut Session<'_, MySql>,
@@ -99,17 +112,24 @@ impl SqlStore<MySqlPool> {
         batch: &Batch<'_>,
     ) -> sqlx::Result<()> {
         let timeout = batch.timeout.as_secs();
+        // MySQL rejects the result of `LEAST` as a decimal without the cast.
+        let shorten =
+            TIMEOUTS.map(|name| format!("{name} = CAST(LEAST(@@{name}, {timeout}) AS UNSIGNED)"));
+        // `BEGIN` is last, so that an error leaves no transaction open in the application's pool.
         let begin = format!(
-            "SELECT @@max_allowed_packet, @@wait_timeout, @@innodb_lock_wait_timeout; BEGIN; \
-             SET SESSION wait_timeout = LEAST(@@wait_timeout, {timeout}), \
-             innodb_lock_wait_timeout = LEAST(@@innodb_lock_wait_timeout, {timeout})"
+            "SELECT @@{}, @@max_allowed_packet; SET SESSION {}; BEGIN",
+            TIMEOUTS.join(", @@"),
+            shorten.join(", ")
         );
         let settings = session.connection.fetch_all(AssertSqlSafe(begin)).await?;
         let settings = settings.first().ok_or(sqlx::Error::RowNotFound)?;
         let setting = |index: usize| settings.try_get_unchecked::<u32, _>(index);
-        let (packet_max, idle, lock) = (setting(0)? as usize, setting(1)?, setting(2)?);
-        let restore =
-            format!("SET SESSION wait_timeout = {idle}, innodb_lock_wait_timeout = {lock}");
+        let packet_max = setting(TIMEOUTS.len())? as usize;
+        let mut previous = Vec::new();
+        for (index, name) in TIMEOUTS.iter().enumerate() {
+            previous.push(format!("{name} = {}", setting(index)?));
+        }
+        let restore = format!("SET SESSION {}", previous.join(", "));
 
         if !self.sessions.can_roll_back {
             Request::begin();
@@ -149,7 +169,7 @@ impl SqlStore<MySqlPool> {
                 self.upsert(rows).build().execute(&mut *connection).await?;
             }
         }
-        for keys in split(&deleted, bytes_max, |key| key.len()) {
+        for keys in split_keys(&deleted, bytes_max) {
             self.delete(keys).build().execute(&mut *connection).await?;
         }
         Ok(())

@@ -7,6 +7,10 @@ use super::batch::CHANGES_MAX;
 /// The most key bytes in one read. Fits the smallest default `max_allowed_packet`, which is 1 MiB.
 pub(super) const READ_BYTES_MAX: usize = 512 << 10;
 
+/// The most keys in one list. Above about 3,500, MySQL exceeds its default
+/// `range_optimizer_max_mem_size` and scans the whole table, which a deletion then also locks.
+const LIST_KEYS_MAX: usize = 1_000;
+
 /// An upper bound on what a row adds to a MySQL packet besides its data.
 pub(super) const ROW_OVERHEAD: usize = 128;
 
@@ -36,10 +40,15 @@ pub(super) fn split<T>(items: &[T], bytes_max: usize, size: impl Fn(&T) -> usize
     runs
 }
 
+/// Splits `keys` into the non-empty lists that each fit in one statement of `bytes_max`.
+pub(super) fn split_keys<'a>(keys: &'a [&'a [u8]], bytes_max: usize) -> Vec<&'a [&'a [u8]]> {
+    keys.chunks(LIST_KEYS_MAX).flat_map(|keys| split(keys, bytes_max, |key| key.len())).collect()
+}
+
 /// Adds the shared statements to the store of one database.
 ///
-/// The calling module provides the SQL fragments `NOW`, `ON_CONFLICT` and `IF_READ_ONLY`, and
-/// `delete_from`.
+/// The calling module provides the SQL fragments `NOW`, `ON_CONFLICT` and `IF_READ_ONLY`, the
+/// function `delete_from` and the method `probe_table_lock`.
 macro_rules! impl_statements {
     ($database:ty, $connection:ty) => {
         const _: () = {
@@ -47,7 +56,7 @@ macro_rules! impl_statements {
 
             use super::batch::NewRow;
             use super::operations::{Row, SWEEP_ROWS_MAX, select_marker};
-            use super::param_lists::{READ_BYTES_MAX, push_list, split};
+            use super::param_lists::{READ_BYTES_MAX, push_list, split_keys};
 
             impl SqlStore<Pool<$database>> {
                 async fn select_keys(
@@ -56,7 +65,7 @@ macro_rules! impl_statements {
                     keys: &[&[u8]],
                 ) -> sqlx::Result<Vec<Row>> {
                     let mut rows = Vec::new();
-                    for keys in split(keys, READ_BYTES_MAX, |key| key.len()) {
+                    for keys in split_keys(keys, READ_BYTES_MAX) {
                         let mut select = QueryBuilder::<$database>::new(format!(
                             "SELECT id, value, codec, expires_at - {NOW} FROM {} WHERE id IN ",
                             self.table
@@ -92,6 +101,9 @@ macro_rules! impl_statements {
                 ///
                 /// Deleting by key locks rows in the same order as a write does.
                 async fn delete_expired(&self, connection: &mut $connection) -> sqlx::Result<u64> {
+                    if self.sessions.is_stalled() {
+                        self.probe_table_lock(connection).await?;
+                    }
                     let select = AssertSqlSafe(format!(
                         "SELECT id FROM {} WHERE expires_at <= {NOW} \
                          ORDER BY expires_at LIMIT {SWEEP_ROWS_MAX}",
@@ -101,7 +113,7 @@ macro_rules! impl_statements {
                         sqlx::query_scalar(select).fetch_all(&mut *connection).await?;
                     let keys: Vec<&[u8]> = expired.iter().map(Vec::as_slice).collect();
                     let mut deleted = 0;
-                    for keys in split(&keys, READ_BYTES_MAX, |key| key.len()) {
+                    for keys in split_keys(&keys, READ_BYTES_MAX) {
                         let mut delete = self.delete(keys);
                         // The key may have been written since it was selected.
                         delete.push(format_args!(" AND expires_at <= {NOW}"));
@@ -109,14 +121,6 @@ macro_rules! impl_statements {
                     }
                     // Without progress, the next batch could be the same rows again.
                     Ok(if deleted == 0 { 0 } else { keys.len() as u64 })
-                }
-
-                /// Does nothing: these databases end a read's lock wait when its client is gone.
-                fn probe_table_lock(
-                    &self,
-                    _connection: &mut $connection,
-                ) -> std::future::Ready<sqlx::Result<()>> {
-                    std::future::ready(Ok(()))
                 }
             }
         };

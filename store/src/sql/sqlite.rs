@@ -1,5 +1,6 @@
 //! The SQLite store.
 
+use std::future::{Ready, ready};
 use std::sync::Arc;
 
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Sqlite, SqliteConnection, SqlitePool};
@@ -60,6 +61,11 @@ impl SqlStore<SqlitePool> {
         let scope = file.map(|file| format!("sqlite {} {}", file.display(), table.to_lowercase()));
         let sessions = Arc::new(Sessions::new(&pool, scope));
         Ok(Self { pool, table: table.to_owned(), sessions })
+    }
+
+    /// Does nothing: SQLite's busy timeout ends every wait for a lock.
+    fn probe_table_lock(&self, _connection: &mut SqliteConnection) -> Ready<sqlx::Result<()>> {
+        ready(Ok(()))
     }
 
     async fn commit_batch(

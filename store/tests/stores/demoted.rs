@@ -65,13 +65,15 @@ async fn values_from_demoted_postgres_are_invalidated() {
     check(stores, demote, || proxy.redirect(new.port())).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn values_from_demoted_mariadb_are_invalidated() {
-    let (old, new, proxy) = start(Kind::MariaDb).await;
+on_mysql_and_mariadb!(values_from_a_read_only_server_are_invalidated);
+async fn values_from_a_read_only_server_are_invalidated(kind: Kind) {
+    let (old, new, proxy) = start(kind).await;
     let pools: [MySqlPool; 2] =
         [pool(&old.url_at(proxy.port()), 4).await, pool(&new.url(), 1).await];
-    let stores = [pools[0].open("moved").await.unwrap(), pools[1].open("moved").await.unwrap()];
-    check(stores, pools[0].run("SET GLOBAL read_only = ON"), || proxy.redirect(new.port())).await;
+    let stores = [pools[0].open("moved").await, pools[1].open("moved").await];
+    let stores = stores.map(|store| store.expect("a new table"));
+    let admin: MySqlPool = pool(&old.admin_url(), 1).await;
+    check(stores, admin.run("SET GLOBAL read_only = ON"), || proxy.redirect(new.port())).await;
 }
 
 async fn check_redis<S: Store>(open: impl AsyncFn(Client) -> S) {

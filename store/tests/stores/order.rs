@@ -22,7 +22,7 @@ async fn postgres(url: String) -> SqlStore<PgPool> {
     SqlStore::postgres(pool, "ordered").await.expect("a valid table")
 }
 
-async fn mariadb(url: String) -> SqlStore<MySqlPool> {
+async fn mysql(url: String) -> SqlStore<MySqlPool> {
     let pool = MySqlPoolOptions::new()
         .max_connections(1)
         .connect(&url)
@@ -170,8 +170,8 @@ async fn redis_order_survives_delayed_requests_without_scripts() {
 }
 
 macro_rules! tests {
-    ($open:ident, $kind:expr) => {
-        mod $open {
+    ($name:ident, $open:ident, $kind:expr) => {
+        mod $name {
             use super::*;
 
             #[tokio::test(flavor = "multi_thread")]
@@ -197,6 +197,7 @@ macro_rules! tests {
     };
 }
 
-tests!(postgres, Kind::Postgres);
-tests!(mariadb, Kind::MariaDb);
-tests!(redis, Kind::Redis);
+tests!(postgres, postgres, Kind::Postgres);
+tests!(mariadb, mysql, Kind::MariaDb);
+tests!(mysql, mysql, Kind::MySql);
+tests!(redis, redis, Kind::Redis);

@@ -25,7 +25,7 @@ async fn postgres(url: String) -> impl Store {
     pool::<Postgres>(&url, 10).await.open("users").await.expect("a valid table")
 }
 
-async fn mariadb(url: String) -> impl Store {
+async fn mysql(url: String) -> impl Store {
     pool::<MySql>(&url, 10).await.open("users").await.expect("a valid table")
 }
 
@@ -130,8 +130,8 @@ async fn check_lost_reply<S: Store>(kind: Kind, open: impl AsyncFn(String) -> S)
 }
 
 macro_rules! tests {
-    ($open:ident, $kind:expr) => {
-        mod $open {
+    ($name:ident, $open:ident, $kind:expr) => {
+        mod $name {
             use super::*;
 
             #[tokio::test(flavor = "multi_thread")]
@@ -147,10 +147,11 @@ macro_rules! tests {
     };
 }
 
-tests!(postgres, Kind::Postgres);
-tests!(mariadb, Kind::MariaDb);
-tests!(redis, Kind::Redis);
-tests!(redis_manager, Kind::Redis);
+tests!(postgres, postgres, Kind::Postgres);
+tests!(mariadb, mysql, Kind::MariaDb);
+tests!(mysql, mysql, Kind::MySql);
+tests!(redis, redis, Kind::Redis);
+tests!(redis_manager, redis_manager, Kind::Redis);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejection_by_postgres_keeps_the_key_unless_the_commit_may_have_happened() {
@@ -178,13 +179,15 @@ async fn rejection_by_postgres_keeps_the_key_unless_the_commit_may_have_happened
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn rejection_by_mariadb_keeps_the_key_unless_the_table_cannot_roll_back() {
-    let server = Server::start(Kind::MariaDb).await;
+on_mysql_and_mariadb!(rejection_keeps_the_key_unless_the_table_cannot_roll_back);
+async fn rejection_keeps_the_key_unless_the_table_cannot_roll_back(kind: Kind) {
+    let server = Server::start(kind).await;
     let database = pool::<MySql>(&server.url(), 2).await;
-    database.run("CREATE DATABASE app").await;
-    for (engine, is_kept) in [("InnoDB", true), ("Aria", false)] {
-        let table = format!("app.{engine}");
+    let admin = pool::<MySql>(&server.admin_url(), 1).await;
+    // None of MySQL's other engines accepts the store's columns and key.
+    let other = (kind == Kind::MariaDb).then_some(("Aria", false));
+    for (engine, is_kept) in [("InnoDB", true)].into_iter().chain(other) {
+        let table = format!("shop.{engine}");
         database.open(&table).await.expect("a new table");
         database.run(&format!("ALTER TABLE {table} ENGINE = {engine}")).await;
         let store = database.open(&table).await.expect("a valid table");
@@ -194,7 +197,7 @@ async fn rejection_by_mariadb_keeps_the_key_unless_the_table_cannot_roll_back() 
              DECLARE number INT DEFAULT CAST(NEW.id AS SIGNED); \
              SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = number; END"
         );
-        database.run(&trigger).await;
+        admin.run(&trigger).await;
         for number in ["1062", "1205"] {
             assert_eq!(survives(&users, number, number).await, is_kept, "{engine}");
             assert_eq!(get(&store, number).await.as_deref() == Some("old"), is_kept, "{engine}");

@@ -1,4 +1,6 @@
 //! Database servers for tests. Each has its own loopback port and temporary data directory.
+//!
+//! `MYSQLD` names the MySQL server's program. The default is `mysql-8.4`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,10 +13,28 @@ use weft_test_support::{postgres, servers};
 /// How long a server may take to start accepting connections.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Creates an application's database and user, with the server's default authentication.
+const MYSQL_SETUP: &str = "CREATE DATABASE IF NOT EXISTS shop;
+    CREATE USER IF NOT EXISTS app IDENTIFIED BY 'secret', root@'127.0.0.1';
+    GRANT ALL ON shop.* TO app;
+    GRANT ALL ON *.* TO root@'127.0.0.1' WITH GRANT OPTION;
+";
+
+/// These save time, memory, disk and a port. The files still survive a killed server.
+const MYSQL_SAVINGS: [&str; 6] = [
+    "--innodb-doublewrite=OFF",
+    "--innodb-flush-method=nosync",
+    "--innodb-redo-log-capacity=32M",
+    "--mysqlx=OFF",
+    "--performance-schema=OFF",
+    "--sync-binlog=0",
+];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Postgres,
     MariaDb,
+    MySql,
     Redis,
 }
 
@@ -50,11 +70,16 @@ impl Server {
         self.url_at(self.port())
     }
 
+    /// Returns the URL for a direct connection with all privileges.
+    pub(crate) fn admin_url(&self) -> String {
+        self.url().replace("app:secret@", "root@")
+    }
+
     /// Returns the URL for a connection through another loopback port, such as a proxy's.
     pub(crate) fn url_at(&self, port: u16) -> String {
         match self.kind {
             Kind::Postgres => format!("postgres://weft@127.0.0.1:{port}/postgres"),
-            Kind::MariaDb => format!("mysql://root@127.0.0.1:{port}/mysql"),
+            Kind::MariaDb | Kind::MySql => format!("mysql://app:secret@127.0.0.1:{port}/shop"),
             Kind::Redis => format!("redis://127.0.0.1:{port}"),
         }
     }
@@ -70,10 +95,11 @@ impl Server {
         // A killed PostgreSQL server leaves its lock file behind.
         let _ = fs::remove_file(self.process.directory().join("data/postmaster.pid"));
         self.process.spawn();
-        let url = self.url();
+        // MySQL authenticates a user's first login differently, so that one is left to the test.
+        let url = self.admin_url();
         let is_ready = async || match self.kind {
             Kind::Postgres => PgConnection::connect(&url).await.is_ok(),
-            Kind::MariaDb => MySqlConnection::connect(&url).await.is_ok(),
+            Kind::MariaDb | Kind::MySql => MySqlConnection::connect(&url).await.is_ok(),
             Kind::Redis => {
                 let client = redis::Client::open(&url[..]).expect("a valid address");
                 client.get_multiplexed_async_connection().await.is_ok()
@@ -99,7 +125,6 @@ impl Drop for Server {
 
 /// Creates the data directory in `folder`, and returns the command that runs the server.
 fn prepare(kind: Kind, folder: &Path, port: u16) -> Command {
-    let data = folder.join("data");
     let initialize = |command: &mut Command| {
         let prepared = command.current_dir(folder).output().expect("the program is installed");
         let output = [prepared.stdout, prepared.stderr].concat();
@@ -109,22 +134,30 @@ fn prepare(kind: Kind, folder: &Path, port: u16) -> Command {
     match kind {
         Kind::Postgres => postgres::prepare_primary(folder, port),
         Kind::MariaDb => {
-            let mut install = Command::new(program("mariadb-install-db", "mariadb-server-core"));
-            install.args(["--no-defaults", "--auth-root-authentication-method=normal"]);
-            install.args(["--skip-test-db", "--skip-name-resolve"]);
-            install.arg(format!("--datadir={}", data.display()));
-            // A starting server deletes the temporary tables of others in a shared directory.
-            install.env("TMPDIR", folder);
-            allow_root(&mut install);
-            initialize(&mut install);
-
-            let mut mariadb = Command::new(program("mariadbd", "mariadb-server-core"));
-            mariadb.args(["--no-defaults", "--bind-address=127.0.0.1", "--skip-name-resolve"]);
-            mariadb.arg(format!("--port={port}")).arg(format!("--datadir={}", data.display()));
-            mariadb.arg(format!("--socket={}", folder.join("socket").display()));
-            mariadb.env("TMPDIR", folder);
-            allow_root(&mut mariadb);
-            mariadb
+            let command = |name| mysql_command(&program(name, "mariadb-server-core"), folder);
+            let options = ["--auth-root-authentication-method=normal", "--skip-test-db"];
+            initialize(command("mariadb-install-db").args(options));
+            serve_mysql(command("mariadbd"), folder, port)
+        }
+        Kind::MySql => {
+            let name = std::env::var("MYSQLD").unwrap_or_else(|_| "mysql-8.4".to_owned());
+            let mysqld = program(&name, "mysql-server");
+            let command = |folder: &Path| {
+                let mut command = mysql_command(&mysqld, folder);
+                command.args(MYSQL_SAVINGS);
+                command
+            };
+            // Initialization takes longer than most tests, so they all copy the result of one.
+            let shared = Path::new(env!("CARGO_TARGET_TMPDIR"));
+            let template = shared.join(name.replace('/', "-"));
+            if !template.exists() {
+                let new = tempfile::tempdir_in(shared).expect("a temporary directory");
+                initialize(command(new.path()).arg("--initialize-insecure"));
+                // This fails if another test has finished first.
+                let _ = fs::rename(new.path().join("data"), &template);
+            }
+            initialize(Command::new("cp").arg("-R").arg(template).arg("data"));
+            serve_mysql(command(folder), folder, port)
         }
         Kind::Redis => {
             let mut redis = Command::new(program("redis-server", "redis-server"));
@@ -134,11 +167,27 @@ fn prepare(kind: Kind, folder: &Path, port: u16) -> Command {
     }
 }
 
-/// Lets MariaDB run as root, which it refuses by default.
-fn allow_root(command: &mut Command) {
+/// Returns a command for a program of MySQL or MariaDB that keeps its files in `folder`.
+fn mysql_command(program: &Path, folder: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.args(["--no-defaults", "--skip-name-resolve"]);
+    command.arg(format!("--datadir={}", folder.join("data").display()));
+    // A starting server deletes the temporary tables of others in a shared directory.
+    command.env("TMPDIR", folder);
+    // Both refuse to run as root by default.
     if rustix::process::geteuid().is_root() {
         command.arg("--user=root");
     }
+    command
+}
+
+fn serve_mysql(mut server: Command, folder: &Path, port: u16) -> Command {
+    let setup = folder.join("setup.sql");
+    fs::write(&setup, MYSQL_SETUP).expect("a writable directory");
+    server.arg(format!("--init-file={}", setup.display()));
+    server.args(["--bind-address=127.0.0.1", &format!("--port={port}")]);
+    server.arg(format!("--socket={}", folder.join("socket").display()));
+    server
 }
 
 /// Finds a program, or panics with the name of the package that provides it.

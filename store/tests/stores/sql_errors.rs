@@ -43,17 +43,17 @@ async fn errors_on_postgres_are_transient_if_a_retry_can_succeed() {
     check_codes(store, transient, permanent).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn errors_on_mariadb_are_transient_if_a_retry_can_succeed() {
-    let server = Server::start(Kind::MariaDb).await;
+on_mysql_and_mariadb!(errors_are_transient_if_a_retry_can_succeed);
+async fn errors_are_transient_if_a_retry_can_succeed(kind: Kind) {
+    let server = Server::start(kind).await;
     let database: MySqlPool = pool(&server.url(), 2).await;
-    database.run("CREATE DATABASE app").await;
-    let store = database.open("app.failing").await.expect("a new table");
-    let trigger = "CREATE TRIGGER app.fail BEFORE INSERT ON app.failing FOR EACH ROW BEGIN \
+    let store = database.open("failing").await.expect("a new table");
+    let trigger = "CREATE TRIGGER fail BEFORE INSERT ON failing FOR EACH ROW BEGIN \
          DECLARE number INT DEFAULT CAST(NEW.id AS SIGNED); \
          SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = number; END";
-    database.run(trigger).await;
-    let transient = "1020 1021 1040 1041 1047 1114 1203 1205 1213 1226 1290 1317 1615 1836 1969";
+    pool::<sqlx::MySql>(&server.admin_url(), 1).await.run(trigger).await;
+    let transient = "1020 1021 1040 1041 1047 1114 1203 1205 1213 1226 1290 1317 1615 1836 1969 \
+                     3024 3032 3101 4031";
     check_codes(store, transient, "1045 1054 1062 1142 1146 1153 1406 4025").await;
 }
 
@@ -124,21 +124,21 @@ async fn failover_on_postgres_replaces_connections_to_the_demoted_primary() {
     check_failover(store, &new_primary).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn failover_on_mariadb_replaces_connections_to_the_demoted_primary() {
-    let (old, new) = tokio::join!(Server::start(Kind::MariaDb), Server::start(Kind::MariaDb));
-    let roots: [MySqlPool; 2] = [pool(&old.url(), 1).await, pool(&new.url(), 1).await];
+on_mysql_and_mariadb!(failover_replaces_connections_to_the_demoted_primary);
+async fn failover_replaces_connections_to_the_demoted_primary(kind: Kind) {
+    let (old, new) = tokio::join!(Server::start(kind), Server::start(kind));
+    let roots: [MySqlPool; 2] = [pool(&old.admin_url(), 1).await, pool(&new.admin_url(), 1).await];
     for root in &roots {
         root.open("moved").await.expect("a new table");
-        // `read_only` does not apply to root.
-        root.run("CREATE USER app@'127.0.0.1'; GRANT ALL ON moved TO app@'127.0.0.1'").await;
     }
     let proxy = Proxy::start(old.port()).await;
-    let database: MySqlPool = pool(&old.url_at(proxy.port()).replace("root@", "app@"), 4).await;
+    let database: MySqlPool = pool(&old.url_at(proxy.port()), 4).await;
     let store = database.open("moved").await.expect("the table exists");
     fill(&database).await;
     proxy.redirect(new.port());
-    roots[0].run("SET GLOBAL read_only = ON").await;
+    // MySQL's failover tools set this one, which MariaDB lacks.
+    let setting = if kind == Kind::MySql { "super_read_only" } else { "read_only" };
+    roots[0].run(&format!("SET GLOBAL {setting} = ON")).await;
     check_failover(store, &roots[1]).await;
 }
 
@@ -156,7 +156,8 @@ where
         (database, store)
     };
     let (shared, reader) = open(old.url_at(proxy.port())).await;
-    let (admin, scanner) = open(old.url_at(proxy.port())).await;
+    let (_, scanner) = open(old.url_at(proxy.port())).await;
+    let admin = pool::<D>(&old.admin_url(), 1).await;
     open(new.url()).await.1.write(&[put("a", "2")]).await.expect("a write");
     assert_eq!(get(&reader, "a").await, None);
     let in_use = shared.acquire().await.expect("a connection");
@@ -184,10 +185,10 @@ async fn failover_moves_a_reader_on_postgres() {
     check_readers::<sqlx::Postgres>(Kind::Postgres, demote, is_demoted).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn failover_moves_a_reader_on_mariadb() {
+on_mysql_and_mariadb!(failover_moves_a_reader);
+async fn failover_moves_a_reader(kind: Kind) {
     let is_demoted = "SELECT CAST(@@read_only AS SIGNED)";
-    check_readers::<sqlx::MySql>(Kind::MariaDb, "SET GLOBAL read_only = ON", is_demoted).await;
+    check_readers::<sqlx::MySql>(kind, "SET GLOBAL read_only = ON", is_demoted).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -268,6 +269,61 @@ async fn abandoned_postgres_read_makes_later_reads_bound_their_lock_wait() {
     assert_transient(read, "lock timeout");
     lock.rollback().await.expect("a rollback");
     assert_eq!(get(&store, "a").await, None);
+}
+
+/// Unlike MariaDB, MySQL keeps waiting for a table's lock after the client has gone.
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_mysql_read_makes_later_calls_bound_their_lock_wait() {
+    let server = Server::start(Kind::MySql).await;
+    let [database, locker, admin]: [MySqlPool; 3] = [
+        pool(&server.url(), 8).await,
+        pool(&server.url(), 1).await,
+        pool(&server.admin_url(), 1).await,
+    ];
+    let store = database.open("locked").await.expect("a new table");
+    locker.run("LOCK TABLES locked WRITE").await;
+    let waiting = "SELECT count(*) FROM information_schema.processlist WHERE state LIKE '%lock'";
+    tokio::select! {
+        result = store.get_many(&[b"a"]) => panic!("the table is locked: {result:?}"),
+        () = eventually("the read is blocked", async || admin.number(waiting).await == 1) => {}
+    }
+    let changes = [put("a", "1")];
+    let (read, scanned, written, swept) = tokio::join!(
+        store.get_many(&[b"a"]),
+        store.scan(b"", None, 1),
+        store.write(&changes),
+        store.sweep()
+    );
+    for result in [read.map(drop), scanned.map(drop), written, swept] {
+        assert_transient(result, "Lock wait timeout");
+    }
+    assert_eq!(admin.number(waiting).await, 1);
+    locker.run("UNLOCK TABLES").await;
+    assert_eq!(get(&store, "a").await, None);
+}
+
+on_mysql_and_mariadb!(write_keeps_shorter_timeouts_and_restores_the_session);
+async fn write_keeps_shorter_timeouts_and_restores_the_session(kind: Kind) {
+    let server = Server::start(kind).await;
+    let database: MySqlPool = pool(&server.url(), 1).await;
+    let store = database.open("timed").await.expect("a new table");
+    let timeouts = "CAST(CONCAT(@@wait_timeout, @@innodb_lock_wait_timeout, @@lock_wait_timeout) \
+                    AS SIGNED)";
+    let trigger = format!(
+        "CREATE TRIGGER note BEFORE INSERT ON timed FOR EACH ROW SET @during = {timeouts}, \
+         NEW.value = IF(NEW.id = 'rejected', NULL, NEW.value)"
+    );
+    pool::<sqlx::MySql>(&server.admin_url(), 1).await.run(&trigger).await;
+    for (row, table, during) in [(2, 9, 525), (8, 3, 553)] {
+        let set = format!("innodb_lock_wait_timeout = {row}, lock_wait_timeout = {table}");
+        database.run(&format!("SET wait_timeout = 700, {set}")).await;
+        for key in ["accepted", "rejected"] {
+            assert_eq!(store.write(&[put(key, "1")]).await.is_ok(), key == "accepted");
+            assert_eq!(database.number("SELECT CAST(@during AS SIGNED)").await, during);
+            let after = database.number(&format!("SELECT {timeouts}")).await;
+            assert_eq!(after, 70_000 + 10 * row + table);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use sqlx::{MySqlPool, PgPool};
 use tokio::task::JoinSet;
-use weft_store::{Change, Store};
+use weft_store::{Change, Store, StoreError};
 
 use crate::adapters::{
     Sql, assert_permanent, delete, get, pool, put, scan_all, sqlite_options, sqlite_pool,
@@ -73,18 +73,46 @@ async fn sweep_on_postgres_uses_the_index_and_batches() {
     check_large_read(&database).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn sweep_on_mariadb_uses_the_index_and_batches() {
-    let server = Server::start(Kind::MariaDb).await;
+on_mysql_and_mariadb!(sweep_uses_the_index_and_batches);
+async fn sweep_uses_the_index_and_batches(kind: Kind) {
+    let server = Server::start(kind).await;
     let database: MySqlPool = pool(&server.url(), 1).await;
     let store = filled(&database, "live").await;
-    let read = "SELECT CAST(variable_value AS SIGNED) FROM information_schema.session_status \
-                WHERE variable_name = 'ROWS_READ'";
-    let before = database.number(read).await;
-    store.sweep().await.expect("a sweep");
-    assert!(database.number(read).await - before < 100);
+    assert!(rows_scanned(&database, store.sweep()).await < 100);
     check_sweep_batches(&database, "VARBINARY(2000)").await;
     check_large_read(&database).await;
+}
+
+/// Returns how many rows the only connection of `database` has read in sequence during `call`.
+async fn rows_scanned<T>(
+    database: &MySqlPool,
+    call: impl Future<Output = Result<T, StoreError>>,
+) -> u64 {
+    let total = async || {
+        let status = sqlx::query_as("SHOW SESSION STATUS LIKE 'Handler_read%next'");
+        let counts: Vec<(String, String)> = status.fetch_all(database).await.expect("a status");
+        counts.iter().map(|(_, count)| count.parse::<u64>().expect("a number")).sum::<u64>()
+    };
+    let before = total().await;
+    call.await.expect("the call succeeds");
+    total().await - before
+}
+
+on_mysql_and_mariadb!(long_key_lists_do_not_scan_the_table);
+async fn long_key_lists_do_not_scan_the_table(kind: Kind) {
+    let server = Server::start(kind).await;
+    let database: MySqlPool = pool(&server.url(), 1).await;
+    let store = filled(&database, "wide").await;
+    for digit in 0..4 {
+        let copy = format!("SELECT CONCAT(id, {digit}), value, codec, expires_at FROM wide");
+        database.run(&format!("INSERT INTO wide {copy}")).await;
+    }
+    database.run("ANALYZE TABLE wide").await;
+    let changes: Vec<Change> = (0..5_000).map(|i| delete(format!("{i:04}"))).collect();
+    let keys: Vec<&[u8]> = changes.iter().map(|change| &change.key[..]).collect();
+    let read = rows_scanned(&database, store.get_many(&keys)).await;
+    let deleted = rows_scanned(&database, store.write(&changes)).await;
+    assert!(read.max(deleted) < 20_000, "scanned {read} and {deleted} of 80,000 rows");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,9 +160,9 @@ async fn mixed_writes_on_postgres_do_not_deadlock() {
     check_lock_order(database.open("mixed").await.expect("a new table")).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn mixed_writes_on_mariadb_do_not_deadlock() {
-    let server = Server::start(Kind::MariaDb).await;
+on_mysql_and_mariadb!(mixed_writes_do_not_deadlock);
+async fn mixed_writes_do_not_deadlock(kind: Kind) {
+    let server = Server::start(kind).await;
     let database: MySqlPool = pool(&server.url(), 10).await;
     check_lock_order(database.open("mixed").await.expect("a new table")).await;
 }
@@ -147,9 +175,9 @@ async fn mixed_writes_on_sqlite_do_not_deadlock() {
     check_lock_order(database.open("mixed").await.expect("a new table")).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn packet_limit_on_mariadb_splits_batches_and_rejects_large_values() {
-    let server = Server::start_with(Kind::MariaDb, &["--max-allowed-packet=1M"]).await;
+on_mysql_and_mariadb!(packet_limit_splits_batches_and_rejects_large_values);
+async fn packet_limit_splits_batches_and_rejects_large_values(kind: Kind) {
+    let server = Server::start_with(kind, &["--max-allowed-packet=1M"]).await;
     let database: MySqlPool = pool(&server.url(), 1).await;
     let store = database.open("large").await.expect("a new table");
     let session = || database.number("SELECT CAST(CONNECTION_ID() AS SIGNED)");

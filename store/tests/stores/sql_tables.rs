@@ -16,7 +16,7 @@ struct Types {
 
 const POSTGRES: Types = Types { id: "bytea", value: "bytea", codec: "text", expires_at: "bigint" };
 const SQLITE: Types = Types { id: "BLOB", value: "BLOB", codec: "TEXT", expires_at: "INTEGER" };
-const MARIADB: Types = Types {
+const MYSQL: Types = Types {
     id: "VARBINARY(2000)",
     value: "LONGBLOB",
     codec: "VARCHAR(32) CHARACTER SET utf8mb4",
@@ -46,7 +46,9 @@ async fn check_layouts(database: &impl Sql, Types { id, value, codec, expires_at
 
     database.run(&format!("CREATE TABLE released (id {id} PRIMARY KEY, {rest})")).await;
     database.run("INSERT INTO released VALUES ('a', '1', 'raw', NULL)").await;
-    database.open("released").await.expect("the table has the released layout");
+    let store = database.open("released").await.expect("the table has the released layout");
+    assert_eq!(get(&store, "a").await.as_deref(), Some("1"));
+    check_usable(store).await;
     database.run("CREATE VIEW a_view AS SELECT * FROM released").await;
     assert!(database.open("a_view").await.is_err());
 
@@ -100,23 +102,23 @@ async fn table_check_on_postgres_opens_only_the_store_layout() {
     check_usable(limited.open("released").await.expect("opening needs no CREATE privilege")).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn table_check_on_mariadb_opens_only_the_store_layout() {
-    let server = Server::start(Kind::MariaDb).await;
-    let database: MySqlPool = pool(&server.url(), 4).await;
-    check_layouts(&database, MARIADB).await;
+on_mysql_and_mariadb!(table_check_opens_only_the_store_layout);
+async fn table_check_opens_only_the_store_layout(kind: Kind) {
+    let server = Server::start(kind).await;
+    let database: MySqlPool = pool(&server.admin_url(), 4).await;
+    check_layouts(&database, MYSQL).await;
     database.run("CREATE DATABASE other").await;
     check_other_schema(&database).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn table_on_mariadb_opens_without_the_create_privilege() {
-    let server = Server::start(Kind::MariaDb).await;
-    let database: MySqlPool = pool(&server.url(), 1).await;
+on_mysql_and_mariadb!(table_opens_without_the_create_privilege);
+async fn table_opens_without_the_create_privilege(kind: Kind) {
+    let server = Server::start(kind).await;
+    let database: MySqlPool = pool(&server.admin_url(), 1).await;
     database.open("sessions").await.expect("a new table");
-    database.run("CREATE USER app@'127.0.0.1'").await;
-    database.run("GRANT SELECT, INSERT, UPDATE, DELETE ON sessions TO app@'127.0.0.1'").await;
-    let limited: MySqlPool = pool(&server.url().replace("root@", "app@"), 1).await;
+    database.run("REVOKE ALL ON shop.* FROM app").await;
+    database.run("GRANT SELECT, INSERT, UPDATE, DELETE ON sessions TO app").await;
+    let limited: MySqlPool = pool(&server.url(), 1).await;
     check_usable(limited.open("sessions").await.expect("opening needs no CREATE privilege")).await;
 }
 

@@ -71,9 +71,9 @@ async fn postgres() {
     check(async |name| SqlStore::postgres(pool.clone(), &name).await.expect("a new table")).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn mariadb() {
-    let server = Server::start(Kind::MariaDb).await;
+on_mysql_and_mariadb!(conformance);
+async fn conformance(kind: Kind) {
+    let server = Server::start(kind).await;
     let pool = MySqlPool::connect(&server.url()).await.expect("the server is running");
     check(async |name| SqlStore::mysql(pool.clone(), &name).await.expect("a new table")).await;
 }

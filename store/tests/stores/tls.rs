@@ -1,15 +1,17 @@
-//! The presets connect over TLS, and verify the server's certificate.
+//! The stores connect over TLS, and verify the server's certificate.
 
 use std::fs::{Permissions, set_permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::process::Command;
 
+use sqlx::MySqlPool;
 use tempfile::TempDir;
 use weft::Raw;
-use weft_store::presets;
+use weft_store::{Store as _, presets};
+use weft_test_support::certificates::Certificates;
 use weft_test_support::ports;
 
-use crate::adapters::{Sql as _, pool, unique_cluster};
+use crate::adapters::{Sql as _, pool, put, unique_cluster};
 use crate::servers::{Kind, Server};
 
 /// Passes the server's URL to a child process that trusts its certificate.
@@ -50,6 +52,26 @@ async fn tls_preset_connects_to_postgres() {
     }
     let untrusted = presets::postgres::<String>(&unique_cluster(), &url("verify-full"), Raw).await;
     let error = untrusted.map(drop).expect_err("the certificate is not trusted");
+    assert!(error.to_string().contains("certificate"), "{error}");
+}
+
+on_mysql_and_mariadb!(first_login_with_a_password_works_with_and_without_tls);
+async fn first_login_with_a_password_works_with_and_without_tls(kind: Kind) {
+    let Certificates { ca, cert, key, .. } = &Certificates::generate();
+    let mut server = Server::start_with(kind, &["--ssl-cert", cert, "--ssl-key", key]).await;
+    let url = format!("{}?ssl-mode=", server.url());
+    for mode in ["disabled".to_owned(), format!("verify_identity&ssl-ca={ca}")] {
+        let database: MySqlPool = pool(&format!("{url}{mode}"), 1).await;
+        let store = database.open("sessions").await.expect("a valid table");
+        store.write(&[put("a", "1")]).await.expect("a write");
+        // MySQL then needs the password itself again, instead of a proof of it.
+        server.restart().await;
+        store.write(&[put("a", "2")]).await.expect("the pool reconnects");
+        database.close().await;
+        server.restart().await;
+    }
+    let untrusted = MySqlPool::connect(&format!("{url}verify_identity")).await;
+    let error = untrusted.expect_err("the certificate is not trusted");
     assert!(error.to_string().contains("certificate"), "{error}");
 }
 
