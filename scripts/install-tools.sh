@@ -18,6 +18,7 @@ has() { command -v "$1" > /dev/null; }
 known=(
   actionlint cargo-deny cargo-nextest chromium coredns curl debian-postgres debian-python3 docker
   faketime firefox-esr groupadd ip iptables jq kcat kubernetes mariadbd mdbook memcached nats-server
+  mysql-8.4 mysql-9.6
   nginx node openssl pgbouncer postgres postgres-18 prometheus prometheus-redis-exporter python3
   python3-dev python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo
   systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd weed
@@ -146,6 +147,7 @@ for tool in "$@"; do
       from_conda mdbook-mermaid mdbook-mermaid=0.17.0
       ;;
     memcached | nats-server | prometheus-redis-exporter) extract "$tool" "$tool" ;;
+    mysql-*) from_conda "$tool" "mysql-server=${tool#mysql-}" mysqld ;;
     postgres-18)
       [ ! -x "$tools/$tool/bin/initdb" ] || continue
       # Root runs the server as `nobody`, which cannot enter a checkout in root's home, for example.

@@ -7,9 +7,10 @@
 #   clippy          Clippy, the order of layers, and the Rust API of every release
 #   agents          agents with servers, in network namespaces or alone on the machine (root)
 #   servers         stores, brokers, sinks, sources and Redis commands, alone and on real servers
+#   mysql           the SQL store on the newest MySQL
 #   compat          the files of all releases, and a rolling upgrade from the latest
-#   python          the Python package, also in real servers with PostgreSQL
-#   interpreters    the Python package on the oldest and the newest Python
+#   python          the Python package, also in real servers with PostgreSQL, and on MySQL
+#   interpreters    the Python package on the oldest and the newest Python, with the newest MySQL
 #   sweeps          every fixed seed of the long sweeps, and the slow simulations
 #   clients         Redis clients and frameworks (root)
 #   browsers        the dashboard and the browser store (root)

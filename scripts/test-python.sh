@@ -18,6 +18,7 @@
 #                      for `python3`
 #
 # POSTGRES_BIN names a directory with PostgreSQL's programs, to use instead of the installed ones.
+# MYSQLD names the MySQL server's program, by default mysql-8.4.
 #
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
 set -euo pipefail
@@ -35,7 +36,7 @@ is_full=no
 # Enough concurrent tests to keep two cores busy.
 processes=4
 # These also run with the oldest frameworks. SQLModel needs a later SQLAlchemy.
-orm_tests=(python/tests/test_{copies,django*,drivers,hooks,independence,services,*sqlalchemy}.py)
+orm_tests=(python/tests/test_{copies,django*,drivers,hooks,independence,mysql,services,*sqlalchemy}.py)
 
 runs_servers() { [[ $1 == default || $is_full == yes ]]; }
 
@@ -76,7 +77,7 @@ run_lint() {
 run_test() {
   local version options
   [ -x target/debug/weft ] || die "target/debug/weft is missing; run cargo build"
-  need_tools redis-server
+  need_tools redis-server "${MYSQLD:-mysql-8.4}"
   for version in "${versions[@]}"; do
     need_environment "$version"
     options=(python/tests)

@@ -44,7 +44,7 @@ jobs:
         run: scripts/install-tools.sh cargo-deny
       - if: contains(matrix.command, 'test-python')
         run: |
-          scripts/install-tools.sh python3.10 python3.14
+          scripts/install-tools.sh mysql-8.4 python3.10 python3.14
           sudo scripts/install-tools.sh postgres python3 python3-dev redis-server
           cargo build --locked -p weft-agent
       - run: ${{ matrix.command }}

@@ -13,7 +13,6 @@ from unittest.mock import NonCallableMock
 
 import pytest
 from sqlalchemy import create_engine, event, select, text, update
-from sqlalchemy.exc import OperationalError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session
 
@@ -353,37 +352,6 @@ def test_cursor_of_the_driver_is_not_reported(engine, caplog):
     with contextlib.closing(engine.raw_connection()) as connection:
         connection.cursor()
     assert not caplog.text
-
-
-@pytest.mark.parametrize("function", ["hex", "quote", "typeof"])
-@pytest.mark.parametrize("through_view", [False, True])
-def test_stored_function_counts_as_a_write_by_its_declaration(
-    cache, engine, function, through_view, caplog
-):
-    catalog = f"""
-        ATTACH ':memory:' AS information_schema;
-        CREATE TABLE information_schema.routines (routine_name, routine_type, sql_data_access);
-        INSERT INTO routines VALUES ('Hex', 'FUNCTION', 'CONTAINS SQL');
-        INSERT INTO routines VALUES ('quote', 'FUNCTION', 'READS SQL DATA');
-        CREATE TABLE information_schema.views (table_schema, table_name, view_definition);
-        INSERT INTO views VALUES ('db', 'a', 'select * from b'), ('db', 'b', 'select {function}()');
-        CREATE VIEW a AS SELECT 1;
-    """
-    # SQLite stands in for MySQL, whose catalog lists stored functions and no built-in ones.
-    engine.dialect.name = "mysql"
-    with engine.connect() as connection:
-        connection.connection.executescript(catalog)
-        query = "SELECT * FROM a" if through_view else f"SELECT `{function}`(1)"
-        cache.get_or_load(1, lambda: connection.exec_driver_sql(query).scalar())
-    assert (cache.get(1) is None) == ("READS SQL DATA" in caplog.text) == (function == "hex")
-
-
-def test_failure_of_a_check_is_an_error_of_sqlalchemy_in_a_load_only(engine, name):
-    engine.dialect.name = "mysql"
-    with engine.connect() as connection:
-        assert connection.scalar(select(User.id)) == 1
-        with pytest.raises(OperationalError, match="routines"):
-            name(connection, 1)
 
 
 def test_dropped_session_stops_bypassing(cache, engine):

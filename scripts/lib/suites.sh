@@ -57,7 +57,7 @@ build_agents() {
 }
 test_agents() { step "agents" nextest_run agents 'not test(::released::)' --run-ignored only; }
 
-tools[servers]="cargo-nextest curl kcat mariadbd memcached nats-server nginx openssl pgbouncer
+tools[servers]="cargo-nextest curl kcat mariadbd memcached mysql-8.4 nats-server nginx openssl pgbouncer
   postgres postgres-18 redis-8.8 redis-server valkey-9.1 varnishd weed"
 build_servers() {
   step "servers: build" nextest_build servers --package=weft-{agent,bench-staleness,broker,resp,store} \
@@ -73,6 +73,10 @@ test_servers() {
     nextest_run servers 'binary(source) and test(/^convergence::/)' --test-threads 8
 }
 
+tools[mysql]="cargo-nextest mysql-9.6 openssl"
+build_mysql() { step "mysql: build" nextest_build mysql -p weft-store --test stores; }
+test_mysql() { MYSQLD=mysql-9.6 step "mysql" nextest_run mysql 'test(mysql)'; }
+
 tools[compat]="cargo-nextest postgres redis-server"
 build_compat() {
   step "compat: build" nextest_build compat --package=weft-{agent,compat} --test={compat,process}
@@ -87,7 +91,7 @@ test_compat() {
 # the second one's build.
 newest_python=,3.14
 
-tools[python]="postgres python3 python3-dev python3.14 redis-server"
+tools[python]="mysql-8.4 postgres python3 python3-dev python3.14 redis-server"
 build_python() {
   compile_agent
   step "python: build and install the wheel" \
@@ -100,14 +104,14 @@ test_python() {
   step "python: services on the newest Django" scripts/test-python.sh --python=3.14 services
 }
 
-tools[interpreters]="postgres python3 python3.10 python3.14 redis-server"
+tools[interpreters]="mysql-9.6 postgres python3 python3.10 python3.14 redis-server"
 build_interpreters() {
   compile_agent
   step "interpreters: build and install the wheel" \
     scripts/test-python.sh "--python=3.10$newest_python" install
   newest_python=
 }
-test_interpreters() { step "interpreters" scripts/test-python.sh --python=3.10,3.14 test; }
+test_interpreters() { MYSQLD=mysql-9.6 step "interpreters" scripts/test-python.sh --python=3.10,3.14 test; }
 
 tools[sweeps]=""
 check_sweeps() { step "sweeps" scripts/test-sweeps.sh; }

@@ -171,7 +171,12 @@ def rows_of(connection: Any, statement: str) -> list[list[str]]:
     with contextlib.closing(connection.cursor()) as cursor:
         cursor.execute(statement)
         rows = (it.values() if isinstance(it, dict) else it for it in cursor.fetchall())
-        return [[str(value or "") for value in row] for row in rows]
+        return [[_text(value or "") for value in row] for row in rows]
+
+
+def _text(value: object) -> str:
+    # MySQL's drivers can be set to return bytes.
+    return value.decode(errors="replace") if isinstance(value, bytes | bytearray) else str(value)
 
 
 @functools.lru_cache(_CATALOGS_MAX)
