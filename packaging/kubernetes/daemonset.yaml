@@ -34,8 +34,9 @@ spec:
       targetPort: mesh
       protocol: UDP
 ---
-# Keeps Redis connections, which are not encrypted, on the client's node. They fail while that
-# node's agent restarts. Requires Kubernetes 1.26 or later.
+# Keeps Redis connections, which are not encrypted, on the client's node. While that node has no
+# ready agent, as after a crash, attempts to connect get no answer, so give clients a connect timeout.
+# Requires Kubernetes 1.26 or later.
 apiVersion: v1
 kind: Service
 metadata:
@@ -67,12 +68,24 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      maxUnavailable: 1
+      # A node's new agent is ready before its old one stops, so clients only have to reconnect.
+      maxSurge: 1
+      maxUnavailable: 0
+  # Gives kube-proxy time to add the new agent.
+  minReadySeconds: 2
   template:
     metadata:
       labels:
         app.kubernetes.io/name: weft
     spec:
+      # Clients use only their own node's agent, so every node needs one, even if it is tainted or
+      # full. The agent can therefore preempt other pods. A cluster that restricts this class, as
+      # GKE does, needs a quota first; see docs/operations/deployment.md.
+      priorityClassName: system-node-critical
+      tolerations:
+        - operator: Exists
+      nodeSelector:
+        kubernetes.io/os: linux
       automountServiceAccountToken: false
       # Service links could inject variables that start with WEFT_ and override settings.
       enableServiceLinks: false
@@ -96,11 +109,11 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # The node name outlives the pod, so peers treat a replacement pod as a restart.
+            # Not the node's name, because a node has two agents during an update.
             - name: WEFT_NAME
               valueFrom:
                 fieldRef:
-                  fieldPath: spec.nodeName
+                  fieldPath: metadata.name
             - name: WEFT_CLUSTER
               value: "weft"
             # An IPv6 address needs brackets: "[$(POD_IP)]:7946".
@@ -196,6 +209,10 @@ spec:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: weft
+        # Services that embed Weft. They also need the cluster key.
+        - namespaceSelector:
+            matchLabels:
+              weft-peer: "true"
       ports:
         - port: mesh
           protocol: UDP

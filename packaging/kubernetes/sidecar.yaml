@@ -1,6 +1,9 @@
 # Runs a Weft agent as a sidecar in each pod of an application. The application uses
-# redis://127.0.0.1:6380, or http://127.0.0.1:7980 with `Authorization: Bearer TOKEN`. Only the mesh
-# port is exposed.
+# redis://127.0.0.1:6380, or http://127.0.0.1:7980 with `Authorization: Bearer TOKEN`. Other pods
+# can reach the mesh port with the key, and the admin interface and its metrics with the token.
+#
+# The agents hold the only copies of the data. One more runs in a pod of its own, so that the data
+# outlasts the replacement of a single replica, and that replica's successor finds a peer.
 #
 # Replace `shop` and its image with your own. Create a Secret with the cluster key and the
 # bearer token:
@@ -40,7 +43,18 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: shop
+        weft-mesh: shop
     spec:
+      # Spreads the copies over the nodes, but does not keep a pod from being scheduled.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    weft-mesh: shop
       # Service links could inject variables that start with WEFT_ and override settings.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 30
@@ -72,14 +86,17 @@ spec:
             # An IPv6 address needs brackets: "[$(POD_IP)]:7946".
             - name: WEFT_BIND
               value: "$(POD_IP):7946"
-            # A short name resolves in the pod's own namespace.
+            # Short names resolve in the pod's own namespace.
             - name: WEFT_SEED
-              value: "shop-weft-peers:7946"
-            # Keeps a pod that finds no peer from becoming ready. Set 1 for a single pod.
+              value: "shop-weft-peers:7946,shop-weft-standalone:7946"
+            # Keeps a pod that finds no peer from becoming ready with empty databases.
             - name: WEFT_MIN_MEMBERS
               value: "2"
             - name: WEFT_KEY_FILE
               value: "/etc/weft/key"
+            # Prometheus uses the pod address. With IPv6, set "[::]:7980".
+            - name: WEFT_HTTP
+              value: "0.0.0.0:7980"
             - name: WEFT_HTTP_TOKEN_FILE
               value: "/etc/weft/token"
             # Only the pod's own containers can connect, so they need no password.
@@ -96,7 +113,9 @@ spec:
             - name: mesh
               containerPort: 7946
               protocol: UDP
-          # The kubelet cannot reach the pod's loopback, so the probes run inside the container.
+            - name: weft-http
+              containerPort: 7980
+              protocol: TCP
           # The application starts after this probe, when the agent has copied the Redis data.
           startupProbe:
             exec:
@@ -156,3 +175,99 @@ spec:
             items:
               - key: token
                 path: token
+---
+# A drain evicts one copy at a time. Kubernetes cannot evict a pod that has two budgets, so remove
+# any other that selects the application.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: shop-weft
+spec:
+  maxUnavailable: 1
+  # An application that fails its probes must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      weft-mesh: shop
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: shop-weft-standalone
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: shop-weft-standalone
+---
+# The agent without an application. Keep its image and settings equal to the sidecar's.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shop-weft-standalone
+  labels:
+    app.kubernetes.io/name: shop-weft-standalone
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: shop-weft-standalone
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: shop-weft-standalone
+        weft-mesh: shop
+    spec:
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    weft-mesh: shop
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+      containers:
+        - name: weft
+          image: weft:0.1.3
+          args: ["agent"]
+          env:
+            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+            - { name: WEFT_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: WEFT_CLUSTER, value: "shop" }
+            - { name: WEFT_BIND, value: "$(POD_IP):7946" }
+            - { name: WEFT_SEED, value: "shop-weft-peers:7946,shop-weft-standalone:7946" }
+            - { name: WEFT_MIN_MEMBERS, value: "2" }
+            - { name: WEFT_KEY_FILE, value: "/etc/weft/key" }
+            - { name: WEFT_HTTP, value: "0.0.0.0:7980" }
+            - { name: WEFT_HTTP_TOKEN_FILE, value: "/etc/weft/token" }
+            - { name: WEFT_RESP, value: "127.0.0.1:6380" }
+            - { name: WEFT_RESP_MAXMEMORY, value: "128MiB" }
+            - { name: WEFT_RESP_MAX_BUFFERS, value: "128MiB" }
+            - { name: WEFT_LOG_FORMAT, value: "json" }
+          ports:
+            - { name: mesh, containerPort: 7946, protocol: UDP }
+            - { name: weft-http, containerPort: 7980, protocol: TCP }
+          readinessProbe:
+            httpGet: { path: /readyz, port: weft-http }
+            periodSeconds: 2
+            timeoutSeconds: 2
+          resources:
+            requests: { cpu: 50m, memory: 128Mi }
+            limits: { memory: 1Gi }
+          volumeMounts:
+            - { name: secret, mountPath: /etc/weft, readOnly: true }
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: ["ALL"] }
+            seccompProfile: { type: RuntimeDefault }
+      volumes:
+        - name: secret
+          secret: { secretName: shop-weft, defaultMode: 0440 }

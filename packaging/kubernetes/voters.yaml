@@ -5,6 +5,9 @@
 # because its present keys are no longer served. The agents restart, and then refuse FLUSHALL:
 #   kubectl -n weft set env daemonset/weft WEFT_RESP_STRONG_DATABASES=1
 #
+# A service that embeds Weft joins with the cluster name "weft", the Secret's key and the seed
+# weft-peers.weft.svc.cluster.local:7946. Its namespace needs the label weft-peer=true.
+#
 # A voter is ready only while the whole group is healthy. If one is down, all three pods are not
 # ready, although the group still serves requests.
 #
@@ -216,6 +219,10 @@ spec:
         - podSelector:
             matchExpressions:
               - { key: app.kubernetes.io/name, operator: In, values: [weft, weft-voter] }
+        # Services that embed Weft. They also need the cluster key.
+        - namespaceSelector:
+            matchLabels:
+              weft-peer: "true"
       ports:
         - port: mesh
           protocol: UDP

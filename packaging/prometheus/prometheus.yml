@@ -1,4 +1,5 @@
-# Sample Prometheus configuration for Weft in two regions. See docs/operations/deployment.md.
+# Sample Prometheus configuration for Weft in two regions. See docs/operations/deployment.md, and
+# kubernetes.yml for pods.
 #
 # The rules in alerts.yml expect one job per mesh, with a name that starts with "weft".
 global:
