@@ -1,19 +1,28 @@
 #!/usr/bin/env bash
-# Runs examples/containers on real platforms under load, and fails if a read is over a second stale.
+# Runs examples/containers and packaging/kubernetes on real platforms under load, and fails if a read
+# is over a second stale or a write is lost.
 # Needs root, to start a sandbox that has no privileges and no route out. It pulls no image.
 #
 #   scripts/test-containers.sh [OPTION...] [STEP...]   by default all steps
 #
-#   build        builds the agent, the Rust service and the wheel, without optimisation
-#   kubernetes   the manifests, on a cluster of three nodes
-#   compose      the Compose file, on Docker
+#   build        builds the example's agent, Rust service and wheel, without optimisation
+#   kubernetes   its manifests, on a cluster of three nodes
+#   compose      its Compose file, on Docker
 #   ipv6         plain processes, on hosts that have only IPv6 and a seed with only AAAA records
 #   multicast    plain processes, on hosts that have a multicast group and no seed
 #
-#   --cold-starts=N   starts everything N times in each step, instead of 10
+#   image        builds only the agent, without optimisation, and packages its image
+#   docker       that image, on Docker
+#   daemonset    daemonset.yaml on three nodes: upgrade, update, drain, taint, full, one, access, metrics
+#   sidecar      sidecar.yaml: upgrade, update, taint, drain, spread, one, metrics
+#   voters       voters.yaml: upgrade, update, drain, taint, one, access, metrics
 #
-# Each step leaves its logs in target/containers/STEP/logs, where requests.log lists the writes, and
-# the stale, slow and unanswered requests. `scripts/test-full.sh containers` installs the tools.
+# A step such as `sidecar:drain,one` runs only those scenarios of a manifest.
+#
+#   --cold-starts=N   starts the example N times in each of its steps, instead of 10
+#
+# Each step leaves its logs in target/containers/STEP/logs, where requests.log lists the stale, slow
+# and unanswered requests. `scripts/test-full.sh containers` installs the tools.
 #
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
 set -euo pipefail
@@ -23,6 +32,9 @@ source scripts/lib/steps.sh
 source scripts/lib/python.sh
 
 artifacts=target/containers/artifacts
+packaged=target/containers/packaged
+# The release whose manifests are upgraded.
+release=714bcfde
 # The interpreter that the sandbox and the images have.
 python=/usr/bin/python3
 cold_starts=10
@@ -44,6 +56,18 @@ build() {
     --target "$artifacts/packages" --requirement examples/containers/python/requirements.txt weft-mesh
 }
 
+image() {
+  git cat-file -e "$release" || die "commit $release is missing; run git fetch --unshallow"
+  cargo build --locked -p weft-features -p weft-agent --bin weft --examples
+  strip -o "$scratch/weft" target/debug/weft
+  WEFT_GZIP_LEVEL=1 scripts/package.sh "$(rustc --print host-tuple)" "$scratch/weft" "$scratch/packages"
+  rm -rf "$packaged"
+  install -D -m 644 "$scratch"/packages/*.oci.tar "$packaged/weft.tar"
+  install "$scratch/weft" "$packaged"
+  git archive "$release:packaging/kubernetes" | tar -x --one-top-level="$packaged/released"
+  chmod -R a+rX "$packaged"
+}
+
 stage() { "$python" -u tests/containers/main.py "$1" --cold-starts "$cold_starts"; }
 
 # on_platform NAME
@@ -56,25 +80,33 @@ steps=()
 for arg in "$@"; do
   case $arg in
     build | kubernetes | compose | ipv6 | multicast) steps+=("$arg") ;;
+    image | docker | daemonset | sidecar | voters | daemonset:* | sidecar:* | voters:*) steps+=("$arg") ;;
     --cold-starts=[1-9] | --cold-starts=[1-9][0-9]) cold_starts=${arg#*=} ;;
     -h | --help) usage ;;
     *) die "unknown argument: $arg (see --help)" ;;
   esac
 done
-((${#steps[@]} > 0)) || steps=(build kubernetes compose ipv6 multicast)
+((${#steps[@]} > 0)) || steps=(build kubernetes compose ipv6 multicast image docker daemonset sidecar voters)
 
-if [ "${steps[*]}" != build ]; then
+if [[ ${steps[*]} != @(build|image|build image) ]]; then
   [ "$(id -u)" = 0 ] || die "the sandbox needs root, to map its user IDs"
   need_tools "$python" ip iptables openssl target/tools/{compose/bin/docker-compose,coredns/bin/coredns} \
-    target/tools/{docker/usr/sbin/dockerd,kubernetes/bin/kubelet}
+    target/tools/{docker/usr/sbin/dockerd,kubernetes/bin/kubelet,prometheus-2.34/bin/prometheus}
 fi
 for name in "${steps[@]}"; do
-  if [ "$name" = build ]; then
-    step "build" build
-    stop_if_failed
-  else
-    [ -d "$artifacts/packages" ] || die "$artifacts is missing; run scripts/test-containers.sh build"
-    step "$name" on_platform "$name"
-  fi
+  case $name in
+    build | image)
+      step "$name" "$name"
+      stop_if_failed
+      ;;
+    kubernetes | compose | ipv6 | multicast)
+      [ -d "$artifacts/packages" ] || die "$artifacts is missing; run scripts/test-containers.sh build"
+      step "$name" on_platform "$name"
+      ;;
+    *)
+      [ -d "$packaged/released" ] || die "$packaged is missing; run scripts/test-containers.sh image"
+      step "$name" stage "$name"
+      ;;
+  esac
 done
 summary

@@ -4,6 +4,7 @@ The stand-ins have the host's Debian programs, whatever version their tags name.
 and the build of the wheel only hand over the unoptimised artifacts that the suite has built.
 """
 
+import hashlib
 import json
 import os
 import re
@@ -29,6 +30,7 @@ from sandbox import (
 
 ARCHIVE = HOME / "images/images.tar"
 PAUSE = "pause:1"
+IDLE = ["sh", "-c", "trap exit TERM; sleep infinity & wait"]
 COMPOSE = ("docker", "compose", "--file", EXAMPLE / "compose.yaml")
 
 CARGO = """#!/bin/sh -e
@@ -124,6 +126,26 @@ def build() -> None:
     print(f"built {', '.join(names)}")
 
 
+def build_idle(*names: str) -> Path:
+    """Returns an archive with an image that waits for SIGTERM. Needs no Docker."""
+    root, archive = HOME / "idle", HOME / "idle.tar"
+    programs = ["/usr/bin/sleep", "/bin/sh"]
+    _copy(root, programs + _libraries(programs))
+    run("tar", "-cf", HOME / "layer.tar", "-C", root, ".")
+    digest = hashlib.sha256((HOME / "layer.tar").read_bytes()).hexdigest()
+    config = {
+        "architecture": run("dpkg", "--print-architecture").strip(),
+        "os": "linux",
+        "config": {"User": "65535", "Env": ["PATH=/usr/bin:/bin"], "Entrypoint": IDLE},
+        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{digest}"]},
+    }
+    manifest = {"Config": "config.json", "RepoTags": names, "Layers": ["layer.tar"]}
+    write(HOME / "config.json", json.dumps(config))
+    write(HOME / "manifest.json", json.dumps([manifest]))
+    run("tar", "-cf", archive, "-C", HOME, "manifest.json", "config.json", "layer.tar")
+    return archive
+
+
 def _build(dockerfile: Path, context: Path, target: str, tag: str) -> None:
     options = (f"--file={dockerfile}", f"--target={target}", f"--tag={tag}")
     run("env", "DOCKER_BUILDKIT=1", "docker", "build", *options, context)
@@ -174,7 +196,7 @@ def _build_stand_ins() -> None:
             ENV PATH={path}
             FROM debian AS pause
             USER 65535
-            ENTRYPOINT ["sh", "-c", "trap exit TERM; sleep infinity & wait"]
+            ENTRYPOINT {json.dumps(IDLE)}
             FROM debian AS rust
             COPY rust /
             FROM debian AS python

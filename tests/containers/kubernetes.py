@@ -11,6 +11,7 @@ import ssl
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 from urllib.request import Request, urlopen
 
@@ -41,6 +42,7 @@ KUBECONFIG = HOME / "kubeconfig"
 MANIFESTS = EXAMPLE / "kubernetes"
 SEED = "peers.shop.svc.cluster.local."
 MESH = "mesh=shop"
+WORKLOADS = ("daemonsets", "deployments", "statefulsets")
 
 # Answers, including empty ones, are cached for 30 s, as in a cluster that kubeadm sets up.
 COREFILE = f""".:53 {{
@@ -85,10 +87,10 @@ def kubectl(*arguments: object) -> str:
     return run("kubectl", *arguments)
 
 
-def get(resource: str, selector: str = "") -> Any:
+def get(resource: str, selector: str = "", namespace: str = "shop") -> Any:
     """Asks the API server directly, because `kubectl` is too slow to poll."""
-    group = "apis/apps" if resource == "deployments" else "api"
-    url = f"{SERVER}/{group}/v1/namespaces/shop/{resource}?labelSelector={selector}"
+    group = "apis/apps" if resource in WORKLOADS else "api"
+    url = f"{SERVER}/{group}/v1/namespaces/{namespace}/{resource}?labelSelector={selector}"
     request = Request(url, headers={"Authorization": f"Bearer {TOKEN}"})
     context = ssl.create_default_context(cafile=CERTIFICATE)
     with urlopen(request, timeout=60, context=context) as response:
@@ -145,7 +147,7 @@ def start_control_plane() -> None:
     )
 
 
-def start_node(number: int, host: Host) -> None:
+def start_node(number: int, host: Host, archives: tuple[Path, ...]) -> None:
     home = HOME / host.name
     ipam = {"type": "host-local", "subnet": pod_network(number), "routes": [{"dst": "0.0.0.0/0"}]}
     network = {"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": ipam}]}
@@ -165,7 +167,8 @@ def start_node(number: int, host: Host) -> None:
 
     start("containerd", f"--config={write(home / 'containerd.toml', CONTAINERD)}")
     wait_until("containerd", lambda: run(*host.enter, "ctr", "version"))
-    run(*host.enter, "ctr", "--namespace=k8s.io", "images", "import", images.ARCHIVE)
+    for archive in archives:
+        run(*host.enter, "ctr", "--namespace=k8s.io", "images", "import", archive)
     start(
         "kubelet",
         f"--config={write(home / 'kubelet.json', json.dumps(KUBELET))}",
@@ -196,16 +199,34 @@ def pod_network(number: int) -> str:
     return f"10.244.{number}.0/24"
 
 
+def start_cluster(*archives: Path) -> list[Host]:
+    """Returns the nodes, which have the images of these archives."""
+    add_bridge(GATEWAY)
+    start_control_plane()
+    hosts = [Host(f"node-{number}", node_address(number), GATEWAY) for number in NODES]
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(start_node, NODES, hosts, [archives] * len(NODES)))
+    run("ip", "route", "add", "10.96.0.0/16", "via", hosts[0].address)
+    return hosts
+
+
+def start_dns() -> subprocess.Popen[bytes]:
+    server = daemon("coredns", "coredns", "-conf", write(HOME / "Corefile", COREFILE))
+    wait_until("CoreDNS", lambda: resolve("kubernetes.default.svc.cluster.local."))
+    return server
+
+
+def keep_pod_logs() -> None:
+    # The directories are named NAMESPACE_POD_UID, and the files count the restarts.
+    logs = HOME.glob("node-*/log/pods/*/*/*.log")
+    follow_logs({f"{log.parts[-3]}-{log.parts[-2]}-{log.stem}": log for log in logs})
+
+
 class Kubernetes(Platform):
     has_load_balancer = True
 
     def __init__(self) -> None:
-        add_bridge(GATEWAY)
-        start_control_plane()
-        hosts = [Host(f"node-{number}", node_address(number), GATEWAY) for number in NODES]
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(start_node, NODES, hosts))
-        run("ip", "route", "add", "10.96.0.0/16", "via", hosts[0].address)
+        start_cluster(images.ARCHIVE)
         self._dns: subprocess.Popen[bytes] | None = None
         self._cluster_ips: dict[str, list[str]] = {}
 
@@ -272,9 +293,7 @@ class Kubernetes(Platform):
         )
 
     def keep_logs(self) -> None:
-        # The directories are named NAMESPACE_POD_UID, and the files count the restarts.
-        logs = HOME.glob("node-*/log/pods/*/*/*.log")
-        follow_logs({f"{log.parts[-3].split('_')[1]}-{log.stem}": log for log in logs})
+        keep_pod_logs()
 
     def _apply(self, path: object) -> None:
         # A violation of the Pod Security level is a warning for a Deployment.
@@ -310,5 +329,4 @@ class Kubernetes(Platform):
         if self._dns:
             self._dns.kill()
             self._dns.wait()
-        self._dns = daemon("coredns", "coredns", "-conf", write(HOME / "Corefile", COREFILE))
-        wait_until("CoreDNS", lambda: resolve("postgres.shop.svc.cluster.local."))
+        self._dns = start_dns()

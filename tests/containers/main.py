@@ -9,11 +9,13 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import docker
 import images
 import sandbox
 from compose import Compose
 from hosts import Ipv6, Multicast
 from kubernetes import Kubernetes
+from manifests import MANIFESTS
 from sandbox import CheckError, run
 from scenario import Platform, Scenario
 
@@ -27,11 +29,15 @@ ROOT = Path(__file__).resolve().parents[2]
 WORK = ROOT / "target/containers"
 
 
-def run_inside(stage: str, cold_starts: int) -> bool:
+def run_inside(stage: str, scenarios: list[str], cold_starts: int) -> bool:
     with sandbox.inside():
         try:
             if stage == "images":
                 images.build()
+            elif stage == "docker":
+                docker.check_image()
+            elif stage in MANIFESTS:
+                MANIFESTS[stage]().run(scenarios)
             else:
                 Scenario(PLATFORMS[stage]()).run(cold_starts)
         except (CheckError, OSError, subprocess.TimeoutExpired) as error:
@@ -41,14 +47,19 @@ def run_inside(stage: str, cold_starts: int) -> bool:
 
 
 def run_outside(stage: str) -> bool:
-    home, archives = WORK / stage, WORK / "archives" / image_inputs()
-    if stage == "images" and (archives / images.ARCHIVE.name).exists():
-        print("the images are up to date")
-        return True
-    if stage == "images":
-        shutil.rmtree(archives.parent, ignore_errors=True)
-    archives.mkdir(parents=True, exist_ok=True)
-    os.chown(archives, sandbox.HOST_ID, sandbox.HOST_ID)
+    home, shared = WORK / stage, {sandbox.TOOLS: ROOT / "target/tools"}
+    if stage in ("docker", *MANIFESTS):
+        shared[sandbox.PACKAGED] = WORK / "packaged"
+    else:
+        archives = WORK / "archives" / image_inputs()
+        if stage == "images" and (archives / images.ARCHIVE.name).exists():
+            print("the images are up to date")
+            return True
+        if stage == "images":
+            shutil.rmtree(archives.parent, ignore_errors=True)
+        archives.mkdir(parents=True, exist_ok=True)
+        os.chown(archives, sandbox.HOST_ID, sandbox.HOST_ID)
+        shared |= {sandbox.ARTIFACTS: WORK / "artifacts", images.ARCHIVE.parent: archives}
 
     shutil.rmtree(home, ignore_errors=True)
     checkout = home / sandbox.CHECKOUT.name
@@ -56,11 +67,6 @@ def run_outside(stage: str) -> bool:
         (checkout / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / file, checkout / file, follow_symlinks=False)
     run("chmod", "-R", "a+rX", home)
-    shared = {
-        sandbox.TOOLS: ROOT / "target/tools",
-        sandbox.ARTIFACTS: WORK / "artifacts",
-        images.ARCHIVE.parent: archives,
-    }
     main = sandbox.CHECKOUT / "tests/containers/main.py"
     has_passed = sandbox.enter(home, shared, [sys.executable, str(main), "--inside", *sys.argv[1:]])
 
@@ -91,14 +97,21 @@ def image_inputs() -> str:
 
 def main() -> bool:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("stage", choices=["images", *PLATFORMS])
+    parser.add_argument("stage", metavar="STAGE[:SCENARIO,...]")
     parser.add_argument("--cold-starts", type=int, required=True)
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
+    stage, _, selection = options.stage.partition(":")
+    if stage not in ("images", "docker", *PLATFORMS, *MANIFESTS):
+        parser.error(f"unknown stage: {stage}")
+    known = MANIFESTS[stage].scenarios if stage in MANIFESTS else ()
+    selected = selection.split(",") if selection else known
+    if unknown := [name for name in selected if name not in known]:
+        parser.error(f"{stage} has no scenario {unknown[0]!r}; choose from {', '.join(known)}")
     os.umask(0o022)
     if options.inside:
-        return run_inside(options.stage, options.cold_starts)
-    return run_outside(options.stage)
+        return run_inside(stage, [it for it in known if it in selected], options.cold_starts)
+    return run_outside(stage)
 
 
 if __name__ == "__main__":

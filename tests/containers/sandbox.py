@@ -22,6 +22,7 @@ T = TypeVar("T")
 HOME = Path("/mnt")
 TOOLS = HOME / "tools"
 ARTIFACTS = HOME / "artifacts"
+PACKAGED = HOME / "packaged"
 CHECKOUT = HOME / "checkout"
 EXAMPLE = CHECKOUT / "examples/containers"
 LOGS = HOME / "logs"
@@ -43,7 +44,7 @@ ENVIRONMENT = {
 }
 # The files that the sandbox gets from the host's /etc.
 HOST_CONFIGURATION = ("group", "ld.so.cache", "os-release", "passwd", "protocols")
-CLONE_NEWNS, CLONE_NEWUSER = 0x20000, 0x10000000
+CLONE_NEWNS, CLONE_NEWUSER, CLONE_NEWNET = 0x20000, 0x10000000, 0x40000000
 
 
 class CheckError(Exception):
@@ -157,6 +158,13 @@ def add_bridge(address: str) -> None:
     shell(f"""ip link add br0 address 02:00:00:00:00:01 type bridge; ip link set br0 up
               ip address add {on_link(address)} dev br0 {no_dad(address)}""")
     write(Path("/etc/resolv.conf"), f"nameserver {address}\n")
+
+
+def join_network(process: Path) -> None:
+    """Moves the calling thread into the network of a process, given as its directory in /proc."""
+    with (process / "ns/net").open() as namespace:
+        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
+            raise OSError(ctypes.get_errno(), f"setns: {os.strerror(ctypes.get_errno())}")
 
 
 def children(pid: int) -> list[int]:
