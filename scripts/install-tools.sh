@@ -22,6 +22,9 @@ known=(
   nginx node openssl pgbouncer postgres postgres-18 prometheus prometheus-redis-exporter python3
   python3-dev python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo
   systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd weed
+  nginx node openssl pgbouncer postgres postgres-18 prometheus prometheus-2.34
+  prometheus-redis-exporter python3 python3-dev python3.10 python3.14 qemu redis-8.8 redis-server
+  script shasum shellcheck skopeo systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd weed
 )
 (($# > 0)) || set -- "${known[@]}"
 
@@ -159,6 +162,7 @@ for tool in "$@"; do
       fi
       ;;
     prometheus) extract prometheus prometheus promtool ;;
+    prometheus-2.34) from_conda "$tool" prometheus=2.34 prometheus ;; # Debian's cannot discover pods
     # The PATH is ignored, because pyenv puts commands there for versions that it will not run.
     python3.*) [ -x "$tools/$tool/bin/python3" ] || conda "$tool" "python=${tool#python}" ;;
     redis-8.8) from_conda "$tool" redis-server=8.8.0 redis-server ;;

@@ -18,7 +18,7 @@
 #   docs            the manual's examples and links, rustdoc and the demo
 #   benchmarks      the tests of the benchmarks (root)
 #   platforms       macOS, smaller feature sets, packages and the Vagrantfile
-#   containers      the example for containers on Kubernetes, Compose, IPv6 and multicast (root)
+#   containers      the image, manifests and example on Kubernetes, Docker, IPv6 and multicast (root)
 #   macos-limits    the basic tier with only 127.0.0.1 and a soft limit of 256 open files (root)
 #   interleavings   the cache under a test scheduler
 #   simulator       weft-sim's seeds, injected bugs and instruction limits

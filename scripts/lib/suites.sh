@@ -182,12 +182,13 @@ check_platforms() {
   step "platforms: packaged crates" scripts/check-packages.sh
 }
 
-tools[containers]="root coredns debian-postgres debian-python3 docker kubernetes openssl python3"
-build_containers() { step "containers: build" scripts/test-containers.sh build; }
+tools[containers]="root coredns debian-postgres debian-python3 docker jq kubernetes openssl
+  prometheus-2.34 python3 shasum umoci"
+build_containers() { step "containers: build" scripts/test-containers.sh build image; }
 test_containers() {
   local platform
   ((${#root_options[@]} == 0)) || return 0
-  for platform in kubernetes compose ipv6 multicast; do
+  for platform in kubernetes compose ipv6 multicast docker daemonset sidecar voters; do
     step "containers: $platform" scripts/test-containers.sh "$platform"
   done
 }
