@@ -187,7 +187,7 @@ pub fn main() -> ExitCode {
 
 /// Prints a failure to stderr and returns its exit code.
 fn report(failure: &Failure) -> ExitCode {
-    output::diagnostic(&format!("weft: {}", failure.message));
+    output::error(&failure.message);
     exit::code(failure.code)
 }
 

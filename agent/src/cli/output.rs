@@ -8,10 +8,12 @@ use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
+use tracing::Level;
 use weft::text::is_invisible;
 
 use super::exit::{AGENT, Failure};
 use crate::http::abridge;
+use crate::telemetry::journald;
 
 /// How a client shows its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -57,14 +59,21 @@ pub(super) fn print_raw(text: impl AsRef<[u8]>) -> Result<PipeState, Failure> {
 
 /// Writes an escaped diagnostic of bounded length to stderr.
 pub(super) fn diagnostic(text: &str) {
-    let text = for_terminal(Format::Table, text);
-    // A failure to write to stderr cannot be reported.
-    drop(writeln!(io::stderr(), "{}", abridge(&text)));
+    diagnostic_at(Level::INFO, text);
+}
+
+/// Reports on stderr that a command, or a part of it, has failed.
+pub(super) fn error(text: &str) {
+    diagnostic_at(Level::ERROR, &format!("weft: {text}"));
 }
 
 /// Warns on stderr that a command may not have done what the user intended.
 pub(super) fn warn(text: &str) {
-    diagnostic(&format!("weft: warning: {}", printable(text)));
+    diagnostic_at(Level::WARN, &format!("weft: warning: {}", printable(text)));
+}
+
+fn diagnostic_at(level: Level, text: &str) {
+    journald::print(level, &abridge(&for_terminal(Format::Table, text)));
 }
 
 /// Escapes all invisible characters except LF and tab.

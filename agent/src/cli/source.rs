@@ -133,7 +133,7 @@ mod commands {
                 output::print(&format!("{name}: notifications arrive, and the triggers match\n"))?;
             }
             for problem in problems {
-                output::diagnostic(&format!("weft: {name}: {}", output::printable(&problem)));
+                output::error(&format!("{name}: {}", output::printable(&problem)));
                 exit = code(NEGATIVE);
             }
         }

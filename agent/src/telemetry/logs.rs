@@ -4,9 +4,12 @@ use std::io::IsTerminal as _;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tracing::Level;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::{fmt, reload};
+
+use super::journald::{self, Prioritised};
 
 /// The output format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,9 +98,10 @@ pub(crate) fn start(
         .lossy(true)
         .thread_name("weft-log")
         .finish(std::io::stderr());
+    journald::report_panics();
     let builder = fmt()
         .with_env_filter(filter)
-        .with_writer(writer)
+        .with_writer(Prioritised { level: Level::INFO, output: writer })
         // Otherwise a failed write to stderr is reported on stderr, which panics if it fails too.
         .log_internal_errors(false);
     let (filter, started) = match format {

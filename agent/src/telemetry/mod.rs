@@ -4,6 +4,8 @@
 //! them, and opens no port.
 
 #[cfg(feature = "cli")]
+pub(crate) mod journald;
+#[cfg(feature = "cli")]
 pub(crate) mod logs;
 pub(crate) mod namespace_cap;
 pub(crate) mod peer;

@@ -80,7 +80,7 @@ pub(super) fn run(source: Server, target: Server) -> Result<Summary, Failure> {
     let failed = match transfer.run() {
         Ok(()) => transfer.failures.count() + transfer.uncompared.len(),
         Err(failure) if failure.code == NEGATIVE => {
-            output::diagnostic(&format!("weft: {}", failure.message));
+            output::error(&failure.message);
             transfer.total.saturating_sub(transfer.done).max(1)
         }
         Err(failure) => return Err(failure),
@@ -104,8 +104,8 @@ impl Transfer {
         self.pass(Phase::Comparing)?;
         self.target.check_process()?;
         if !self.uncompared.is_empty() {
-            output::diagnostic(&format!(
-                "weft: the source has lost {} of the copied keys, which the target still has; stop \
+            output::error(&format!(
+                "the source has lost {} of the copied keys, which the target still has; stop \
                  all writers, delete the copy, and run this again",
                 self.uncompared.len()
             ));

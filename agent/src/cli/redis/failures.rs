@@ -47,7 +47,7 @@ impl Failures {
 impl Drop for Failures {
     fn drop(&mut self) {
         for (cause, count) in self.by_cause.iter().filter(|(_, count)| **count > NAMED_MAX) {
-            output::diagnostic(&format!("weft: {} more keys: {cause}", count - NAMED_MAX));
+            output::error(&format!("{} more keys: {cause}", count - NAMED_MAX));
         }
     }
 }
@@ -56,5 +56,5 @@ fn print(db: i64, key: &[u8], cause: &str) {
     let name = str::from_utf8(key)
         .map_or_else(|_| format!("\"{}\"", key.escape_ascii()), |it| format!("{it:?}"));
     Progress::erase();
-    output::diagnostic(&format!("weft: database {db}, key {name}: {cause}"));
+    output::error(&format!("database {db}, key {name}: {cause}"));
 }

@@ -61,7 +61,7 @@ impl Estimate {
         let problem = format!("the import does not fit: {}", shortage(agent, limit, needed));
         // An earlier release counts memory differently, and does not list its strong databases.
         if agent.info.get("weft_maxmemory").is_none() {
-            output::diagnostic(&format!("weft: warning: by this release's figures, {problem}"));
+            output::warn(&format!("by this release's figures, {problem}"));
             return Ok(());
         }
         Err(Failure::new(NEGATIVE, format!("nothing was copied, because {problem}")))

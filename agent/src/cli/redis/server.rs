@@ -42,9 +42,7 @@ impl Server {
         let Endpoint { logins, named_db, ignored } = Endpoint::parse(text, password.as_deref())
             .map_err(|problem| Failure::new(USAGE, format!("invalid {argument}: {problem}")))?;
         for option in ignored {
-            output::diagnostic(&format!(
-                "weft: warning: ignoring the option {option} of {argument}"
-            ));
+            output::warn(&format!("ignoring the option {option} of {argument}"));
         }
         let name = format!("{role} at {}", logins[0].addr());
         let log_in = |login: &ConnectionInfo| -> RedisResult<Self> {

@@ -21,6 +21,8 @@ mod freshness;
 mod group_writes;
 mod health;
 #[cfg(target_os = "linux")]
+#[cfg(target_os = "linux")]
+mod journald;
 mod large_requests;
 mod leases;
 mod library;
