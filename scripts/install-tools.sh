@@ -25,6 +25,10 @@ known=(
   nginx node openssl pgbouncer postgres postgres-18 prometheus prometheus-2.34
   prometheus-redis-exporter python3 python3-dev python3.10 python3.14 qemu redis-8.8 redis-server
   script shasum shellcheck skopeo systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd weed
+  faketime firefox-esr ip iptables jq kcat kubernetes mariadbd mdbook memcached nats-server
+  nginx node openssl pgbouncer postgres postgres-18 prometheus prometheus-redis-exporter python3
+  python3-dev python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo
+  umoci vagrant valgrind valkey-9.1 varnishd virtual-machine weed
 )
 (($# > 0)) || set -- "${known[@]}"
 
@@ -42,7 +46,6 @@ for tool in "$@"; do
     docker) # only its libraries, because it is unpacked below
       dpkg --status libdevmapper1.02.1 libseccomp2 > /dev/null 2>&1 || missing+=(libdevmapper1.02.1 libseccomp2)
       ;;
-    groupadd) need groupadd passwd ;;
     ip) need ip iproute2 ;;
     mariadbd) need mariadbd mariadb-server-core; need my_print_defaults mariadb-client-core ;;
     memcached) # only its libraries, because it is extracted below
@@ -64,8 +67,13 @@ for tool in "$@"; do
     redis-server) need redis-server redis-server; need redis-benchmark redis-tools ;;
     script) need script bsdutils ;;
     shasum) need shasum perl ;;
-    systemd-analyze) need systemd-analyze systemd ;;
     varnishd) need varnishd varnish ;;
+    virtual-machine) # QEMU's libraries, because it is unpacked below
+      need mmdebstrap mmdebstrap; need mke2fs e2fsprogs
+      libraries=(libaio1 libcapstone4 libfdt1 libfuse3-3 libglib2.0-0 libibverbs1 libjpeg62-turbo libnuma1
+        libpixman-1-0 libpmem1 libpng16-16 librdmacm1 libsasl2-2 libslirp0 liburing2 libvdeplug2 libbpf1)
+      dpkg --status "${libraries[@]}" > /dev/null 2>&1 || missing+=("${libraries[@]}")
+      ;;
     *) [[ " ${known[*]} " == *" $tool "* ]] || die "unknown tool: $tool (known: ${known[*]})" ;;
   esac
 done
@@ -167,6 +175,7 @@ for tool in "$@"; do
     python3.*) [ -x "$tools/$tool/bin/python3" ] || conda "$tool" "python=${tool#python}" ;;
     redis-8.8) from_conda "$tool" redis-server=8.8.0 redis-server ;;
     valkey-9.1) from_conda "$tool" valkey-server=9.1.0 valkey-server ;;
+    virtual-machine) unpack qemu qemu-system-{x86,common,data} seabios ;;
     weed) from_conda weed seaweedfs=4.18 ;; # the S3 server of the tests
     # The pinned Redis clients and test tools need newer interpreters than some distributions have.
     node)

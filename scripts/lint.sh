@@ -28,7 +28,8 @@ check_files() {
   local missing
   cargo fmt --all --check
   rustfmt --edition 2024 --check strong/codegen/lib.rs fuzz/fuzz_targets/*.rs
-  shellcheck --external-sources scripts/*.sh scripts/lib/*.sh packaging/*.sh packaging/debian/p* .ci/*
+  shellcheck --external-sources scripts/*.sh scripts/lib/*.sh packaging/*.sh packaging/debian/p* .ci/* \
+    tests/systemd/*.sh
   actionlint
   python3 -B bench/test_docs.py --quiet
   cargo deny --locked --log-level error check bans licenses sources

@@ -19,6 +19,8 @@
 #   benchmarks      the tests of the benchmarks (root)
 #   platforms       macOS, smaller feature sets, packages and the Vagrantfile
 #   containers      the image, manifests and example on Kubernetes, Docker, IPv6 and multicast (root)
+#   containers      the example for containers on Kubernetes, Compose, IPv6 and multicast (root)
+#   systemd         the Debian package in a virtual machine with systemd as PID 1 (root)
 #   macos-limits    the basic tier with only 127.0.0.1 and a soft limit of 256 open files (root)
 #   interleavings   the cache under a test scheduler
 #   simulator       weft-sim's seeds, injected bugs and instruction limits
@@ -56,7 +58,7 @@ for suite in "${suites[@]}"; do
       needed+=("$tool")
     elif ((${#root_options[@]} == 0)); then
       [ "$(id -u)" = 0 ] || die "some tests of $suite need root; run as root, or omit them with --no-root"
-      needed+=(groupadd ip iptables)
+      needed+=(ip iptables)
     fi
   done
 done

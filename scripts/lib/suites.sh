@@ -50,7 +50,7 @@ check_clippy() {
 }
 
 tools[agents]="root cargo-nextest curl faketime memcached nats-server openssl prometheus qemu
-  redis-8.8 redis-server script systemd-analyze valgrind valkey-9.1"
+  redis-8.8 redis-server script valgrind valkey-9.1"
 build_agents() {
   step "agents: build" nextest_build agents -p weft-agent --tests
   step "agents: build the tutorial" cargo build --locked -p weft-features -p weft-mesh --example tutorial
@@ -192,6 +192,10 @@ test_containers() {
     step "containers: $platform" scripts/test-containers.sh "$platform"
   done
 }
+
+tools[systemd]="root jq shasum umoci virtual-machine"
+build_systemd() { compile_agent; }
+test_systemd() { ((${#root_options[@]} > 0)) || step "systemd" scripts/test-systemd.sh; }
 
 tools["macos-limits"]="root"
 build_macos_limits() {

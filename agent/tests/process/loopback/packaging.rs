@@ -194,20 +194,3 @@ fn systemd_unit_reloads_with_only_a_shell() {
     assert!(reload.status().expect("run the shell").success());
     wait_until("the agent reads the file", TIMEOUT, || agent.log().contains("must be a string"));
 }
-
-#[test]
-#[ignore = "needs systemd-analyze"]
-fn systemd_unit_passes_verification() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let path = dir.path().join("weft.service");
-    let unit =
-        read("packaging/weft.service").replace("ExecStart=weft", &format!("ExecStart=\"{WEFT}\""));
-    std::fs::write(&path, unit).expect("write the unit");
-    let output = Command::new("systemd-analyze")
-        .args(["verify", "--man=no"])
-        .arg(&path)
-        .output()
-        .expect("this test needs systemd-analyze: apt-get install systemd");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && stderr.is_empty(), "{stderr}");
-}

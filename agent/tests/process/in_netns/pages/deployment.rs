@@ -1,6 +1,6 @@
 //! Follows the guides to connecting hosts and to deployment from top to bottom.
 
-use super::machines::{Background, Machine, Machines, NAMES};
+use super::machines::{Machines, NAMES};
 use super::page::{Page, read};
 
 pub(super) const GUIDE: &str = "docs/operations/deployment.md";
@@ -8,14 +8,10 @@ pub(super) const CONNECTING: &str = "docs/operations/connecting.md";
 
 const NOT_RUN: &[(&str, &str)] = &[
     ("sysctl -w net.core.", "changes the whole machine, not a namespace"),
-    ("systemctl enable ", "needs a booted systemd; `start_unit` applies the unit's settings"),
     ("weft dashboard --agent http://10.0.0.5:8080/weft ", "needs the reader's own service"),
     ("export WEFT_CLUSTER=", "is for a service; the suite `containers` runs two"),
     ("gunicorn ", "needs the reader's own service"),
 ];
-
-/// The ID of the agent's user, from the range of `DynamicUser`.
-const UNIT_USER: u32 = 61_234;
 
 #[test]
 #[ignore = "needs root"]
@@ -109,51 +105,16 @@ fn replicas(page: &mut Page, hosts: &mut Machines) {
     hosts.run(&page.take("$ weft set"));
 }
 
+/// Runs the voters' settings without the unit. The suite `systemd` runs the guide's own blocks.
 fn systemd(page: &mut Page, hosts: &mut Machines) {
-    hosts.write(&page.take("resp = "));
+    for text in ["systemctl enable", "=token:", "resp = ", "groupadd", "=users:"] {
+        page.take(text);
+    }
     hosts.write(&Page::open("docs/operations/strong.md").take("voters = "));
-    hosts.run_on_each(&page.take("groupadd").text);
-    hosts.run_on_each("umask 077; weft keys new > /etc/weft/token");
-    hosts.run_on_each("weft config check /etc/weft/weft.toml");
-    let drop_ins = ["=token:", "=users:"].map(|text| page.take(text).text);
-    let unit = read("packaging/weft.service") + &drop_ins.concat();
-    let _agents = NAMES.map(|name| start_unit(hosts.on(name), &unit));
+    let command = "weft agent --config /etc/weft/weft.toml";
+    let _agents = NAMES.map(|name| hosts.on(name).start(command, "peer started"));
     hosts.wait_for_mesh();
     hosts.on("c").run("weft lock backup -- true");
-
-    let client = |groups: &str, command: &str| {
-        format!(
-            "REDISCLI_AUTH=$(grep -oP '>\\K\\S+' /etc/weft/users) \
-             setpriv --reuid www-data --regid www-data {groups} \
-             redis-cli -e -s /run/weft/redis.sock --user app {command}"
-        )
-    };
-    hosts.on("a").run(&client("--init-groups", "SET greeting hello"));
-    hosts.on("b").wait_for_output(&client("--init-groups", "GET greeting"), "hello");
-    hosts.on("b").run(&client("--clear-groups", "PING 2>&1 | grep 'Permission denied'"));
-    hosts.on("b").run("redis-cli -p 6380 GET greeting 2>&1 | grep NOAUTH");
-}
-
-/// Starts a unit's command with the user, group, umask, directories and credentials that systemd
-/// would give it.
-fn start_unit(host: &Machine, unit: &str) -> Background {
-    let all = |key: &'static str| unit.lines().filter_map(move |line| line.strip_prefix(key));
-    let one = |key| all(key).next_back().unwrap_or_else(|| panic!("the unit has no {key}"));
-    let (group, credentials) = (one("Group="), "/run/credentials/weft.service");
-    let install = |args: String| host.run(&format!("install -o {UNIT_USER} -g {group} {args}"));
-    install(format!("-d /run/{}", one("RuntimeDirectory=")));
-    install(format!("-d -m {} /var/lib/{}", one("StateDirectoryMode="), one("StateDirectory=")));
-    for (name, source) in all("LoadCredential=").filter_map(|value| value.split_once(':')) {
-        // systemd grants access with an ACL where it can, whose mask appears as the group's bits.
-        install(format!("-D -m 440 {source} {credentials}/{name}"));
-    }
-    let variables = Vec::from_iter(all("Environment=")).join(" ").replace("%n", "weft.service");
-    let (umask, command) = (one("UMask="), one("ExecStart="));
-    let user = format!("setpriv --reuid {UNIT_USER} --regid {group} --clear-groups");
-    host.start(
-        &format!("{user} env {variables} sh -c 'umask {umask}; exec {command}'"),
-        "peer started",
-    )
 }
 
 /// Returns the guide's first code span that starts with `start`.

@@ -22,8 +22,8 @@ const BOOT: &str = r#"
 umask 022
 mkdir -p etc/ssl/certs run/bin var/lib home
 cp /etc/ssl/certs/ca-certificates.crt etc/ssl/certs
-printf 'root:x:0:0::/:/bin/sh\nwww-data:x:33:33::/:/bin/sh\n' > etc/passwd
-printf 'root:x:0:\nwww-data:x:33:\n' > etc/group
+printf 'root:x:0:0::/:/bin/sh\n' > etc/passwd
+printf 'root:x:0:\n' > etc/group
 echo 'hosts: files' > etc/nsswitch.conf
 echo "$HOSTS" > etc/hosts
 hostname "$NAME"
