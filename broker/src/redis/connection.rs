@@ -13,10 +13,10 @@ use redis::{Cmd, Pipeline, RedisFuture, Value, cmd};
 use super::errors::classify;
 use super::node::{self, CONNECT_TIMEOUT, Node};
 use super::target::{Address, Target, Topology, tcp_settings};
-use crate::{BrokerError, ServerUrl};
+use crate::BrokerError;
 
 /// Time limit for a command or pipeline.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough to follow `MOVED` and then `ASK` while a slot migrates.
 const CLUSTER_RETRIES: u32 = 2;
 
@@ -39,7 +39,7 @@ enum Route {
 /// [`check_url`](super::check_url). Also returns the Sentinel that named the server, if any.
 #[cfg(any(feature = "locks", feature = "presets"))]
 pub(crate) async fn connect(
-    url: &ServerUrl,
+    url: &crate::ServerUrl,
 ) -> Result<(Connection, Option<super::sentinel::Sentinel>), BrokerError> {
     let target = Target::new(url.clone())?;
     let mut node = node::find(&target).await?;
@@ -47,37 +47,7 @@ pub(crate) async fn connect(
     Ok((open(node, target).await?, sentinel))
 }
 
-/// Connects, and also returns what [`identify`] would for the server.
-pub(crate) async fn connect_and_identify(
-    url: &ServerUrl,
-) -> Result<(Connection, String), BrokerError> {
-    let target = Target::new(url.clone())?;
-    let mut node = node::find(&target).await?;
-    let identity = identity(&mut node, &target).await?;
-    Ok((open(node, target).await?, identity))
-}
-
-/// Returns a text that changes when `url` leads to another primary.
-pub(crate) async fn identify(url: &ServerUrl) -> Result<String, BrokerError> {
-    let target = Target::new(url.clone())?;
-    identity(&mut node::find(&target).await?, &target).await
-}
-
-async fn identity(node: &mut Node, target: &Target) -> Result<String, BrokerError> {
-    if target.topology == Topology::Cluster {
-        return Ok(format!("{:?}", cluster_primaries(node).await?));
-    }
-    node.connection.set_response_timeout(RESPONSE_TIMEOUT);
-    let info: String = match cmd("INFO").arg("server").query_async(&mut node.connection).await {
-        // The address still reveals a failover by Sentinel.
-        Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => String::new(),
-        reply => reply.map_err(classify)?,
-    };
-    let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:"));
-    Ok(run_id.map_or_else(|| format!("{:?}", node.address), str::to_owned))
-}
-
-async fn cluster_primaries(seed: &mut Node) -> Result<BTreeSet<Address>, BrokerError> {
+pub(super) async fn cluster_primaries(seed: &mut Node) -> Result<BTreeSet<Address>, BrokerError> {
     seed.connection.set_response_timeout(RESPONSE_TIMEOUT);
     let ranges: Vec<Value> =
         cmd("CLUSTER").arg("SLOTS").query_async(&mut seed.connection).await.map_err(classify)?;
@@ -95,7 +65,7 @@ async fn cluster_primaries(seed: &mut Node) -> Result<BTreeSet<Address>, BrokerE
 }
 
 /// The cluster client reduces its errors to text, so a cluster also starts with one node.
-async fn open(node: Node, target: Target) -> Result<Connection, BrokerError> {
+pub(super) async fn open(node: Node, target: Target) -> Result<Connection, BrokerError> {
     if target.topology != Topology::Cluster {
         return Ok(Connection::single(node));
     }

@@ -2,6 +2,7 @@
 
 mod connection;
 mod errors;
+mod identity;
 mod membership;
 mod node;
 mod pubsub;
@@ -13,10 +14,11 @@ mod target;
 
 use weft::broker::{Broker, BrokerError, Session};
 
+pub(crate) use self::connection::Connection;
 #[cfg(feature = "locks")]
 pub(crate) use self::connection::connect;
-pub(crate) use self::connection::{Connection, connect_and_identify, identify};
 pub(crate) use self::errors::classify;
+pub(crate) use self::identity::Identifier;
 #[cfg(feature = "presets")]
 pub(crate) use self::node::find_primary;
 #[cfg(feature = "presets")]

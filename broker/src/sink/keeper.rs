@@ -137,7 +137,7 @@ impl<'a> Keeper<'a> {
         self.compare_targets().await?;
         self.save_set_aside().await?;
         let (cursor, server) =
-            backlog.with(|it, _| (it.progress.take_safe(), it.recent.server().cloned()));
+            backlog.with(|it, _| (it.progress.take_safe(), it.recent.server().map(str::to_owned)));
         for code in LOSSES {
             let saved = shared.get::<Finding>(code);
             match self.monitor.merge_loss(code, saved.as_ref()) {

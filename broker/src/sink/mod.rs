@@ -34,8 +34,6 @@ mod progress;
 mod queue;
 mod recent;
 #[cfg(feature = "redis")]
-mod redis_info;
-#[cfg(feature = "redis")]
 mod redis_keys;
 #[cfg(feature = "redis")]
 mod redis_stream;

@@ -26,10 +26,17 @@ fn bytes(server: &str, items: &[Item]) -> usize {
     server.len() + items.iter().map(Item::bytes).sum::<usize>()
 }
 
+/// Returns the part of a server's identity that candidates share. The text after a NUL means
+/// nothing to another process, which may also be of another version.
+fn shared_part(server: &str) -> &str {
+    server.split_once('\0').map_or(server, |(shared, _)| shared)
+}
+
 impl Recent {
-    /// Returns the server of the oldest delivery that could still be lost.
-    pub(super) fn server(&self) -> Option<&String> {
-        self.unlisted.keys().chain(self.deliveries.iter().map(|(_, server, _)| server)).next()
+    /// Returns the server of the oldest delivery that could still be lost, for other candidates.
+    pub(super) fn server(&self) -> Option<&str> {
+        let listed = self.deliveries.iter().map(|(_, server, _)| server);
+        self.unlisted.keys().chain(listed).next().map(|server| shared_part(server))
     }
 
     pub(super) fn push(&mut self, now: Duration, server: String, items: Vec<Item>) {
@@ -50,8 +57,9 @@ impl Recent {
     /// Handles the finding that a connection opened `at` that time reached `current`. Returns the
     /// items that went to another server before, and whether there were more than those.
     pub(super) fn check(&mut self, at: Duration, current: &str) -> (Vec<Item>, bool) {
-        let has_unlisted = self.unlisted.keys().any(|server| server != current);
-        self.unlisted.retain(|server, time| server == current && at < *time + RETENTION);
+        let is_current = |server: &str| server == current || server == shared_part(current);
+        let has_unlisted = self.unlisted.keys().any(|server| !is_current(server));
+        self.unlisted.retain(|server, time| is_current(server) && at < *time + RETENTION);
         let mut lost = Vec::new();
         self.bytes = 0;
         for (time, server, items) in take(&mut self.deliveries) {

@@ -7,9 +7,8 @@ use futures_util::future::{join_all, try_join_all};
 use redis::cluster_routing::Slot;
 use redis::{RedisError, RedisResult, cmd};
 
-use super::redis_info::InfoCheck;
 use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
-use crate::redis::{Connection, check_url, classify, connect_and_identify, identify};
+use crate::redis::{Connection, Identifier, check_url, classify};
 use crate::{BrokerError, ServerUrl};
 
 /// The number of keys that one `SCAN` examines, which blocks the server for about a millisecond.
@@ -23,8 +22,9 @@ const SCAN_COUNT: usize = 1_000;
 /// The scan does not delay single keys, and can miss keys that move during a resharding.
 ///
 /// A deposed primary can accept deletions that its successor never receives, so after a change of
-/// primary the runner repeats the last minute's deliveries. It reports a gap if they exceed 64 MiB
-/// or another process made them. Without permission for `INFO`, a new server at the same address
+/// primary or its restart the runner repeats the last minute's deliveries. It reports a gap if they
+/// exceed 64 MiB or another process made them, except that a restart in a Cluster is noticed only
+/// by the process that delivered. Without permission for `INFO`, a new server at the same address
 /// goes unnoticed, and the sink logs a warning.
 ///
 /// # Examples
@@ -40,7 +40,7 @@ pub struct RedisSink {
     prefix: String,
     /// A connection, and the identity of its server.
     connection: Option<(Connection, String)>,
-    info_check: InfoCheck,
+    identifier: Identifier,
 }
 
 impl RedisSink {
@@ -62,7 +62,7 @@ impl RedisSink {
             ));
         }
         check_url(&url, &[])?;
-        Ok(Self { url, prefix: prefix.into(), connection: None, info_check: InfoCheck::default() })
+        Ok(Self { url, prefix: prefix.into(), connection: None, identifier: Identifier::new() })
     }
 }
 
@@ -77,21 +77,20 @@ impl Sink for RedisSink {
             url,
             prefix,
             connection: None,
-            info_check: self.info_check.clone(),
+            identifier: self.identifier.clone(),
         }))
     }
 
     async fn current_server(&mut self) -> Result<Option<String>, BrokerError> {
-        identify(&self.url).await.map(Some)
+        self.identifier.identify(&self.url).await.map(Some)
     }
 
     async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
         // The connection is put back only if it works, so cancellation also drops it.
         let (connection, server) = match self.connection.take() {
             Some(connection) => connection,
-            None => connect_and_identify(&self.url).await?,
+            None => self.identifier.connect(&self.url).await?,
         };
-        self.info_check.run(&self.url, &connection).await;
         receipt.server(&server);
         let is_cluster = self.url.variants().any(|variant| variant == "cluster");
         let result = match batch {

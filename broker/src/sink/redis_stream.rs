@@ -2,10 +2,9 @@
 
 use std::fmt;
 
-use super::redis_info::InfoCheck;
 use super::stream_options::StreamOptions;
 use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
-use crate::redis::{Connection, check_url, classify, connect_and_identify, identify};
+use crate::redis::{Connection, Identifier, check_url, classify};
 use crate::{BrokerError, ServerUrl};
 
 /// A sink that appends each [`Event`](super::Event) to a Redis stream.
@@ -36,7 +35,7 @@ pub struct RedisStreamSink {
     stream: StreamOptions,
     /// A connection, and the identity of its server.
     connection: Option<(Connection, String)>,
-    info_check: InfoCheck,
+    identifier: Identifier,
 }
 
 impl RedisStreamSink {
@@ -52,7 +51,7 @@ impl RedisStreamSink {
             stream: StreamOptions::parse(&url)?,
             url,
             connection: None,
-            info_check: InfoCheck::default(),
+            identifier: Identifier::new(),
         })
     }
 }
@@ -68,12 +67,12 @@ impl Sink for RedisStreamSink {
             url,
             stream,
             connection: None,
-            info_check: self.info_check.clone(),
+            identifier: self.identifier.clone(),
         }))
     }
 
     async fn current_server(&mut self) -> Result<Option<String>, BrokerError> {
-        identify(&self.url).await.map(Some)
+        self.identifier.identify(&self.url).await.map(Some)
     }
 
     async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
@@ -81,9 +80,8 @@ impl Sink for RedisStreamSink {
         // The connection is put back only after a success, so cancellation also drops it.
         let (mut connection, server) = match self.connection.take() {
             Some(connection) => connection,
-            None => connect_and_identify(&self.url).await?,
+            None => self.identifier.connect(&self.url).await?,
         };
-        self.info_check.run(&self.url, &connection).await;
         receipt.server(&server);
         // Not a transaction: the client's task panics if the server rejects `MULTI`.
         let mut pipeline = redis::pipe();

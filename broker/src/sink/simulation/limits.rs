@@ -139,6 +139,17 @@ fn change_of_server_is_a_gap_if_too_much_was_delivered_to_repeat() {
 }
 
 #[test]
+fn handover_compares_only_the_shared_part_of_a_server() {
+    let mut predecessor = machine(None);
+    predecessor.recent.push(ZERO, "old\0own".into(), Vec::new());
+    assert_eq!(predecessor.recent.server(), Some("old"));
+    let mut successor = machine(None);
+    successor.recent.push_unlisted(ZERO, "old".into());
+    assert_eq!(successor.handle_server(ZERO, "old\0other"), None);
+    assert_eq!(successor.handle_server(ZERO, "new\0other"), Some(Gap::ServerChanged));
+}
+
+#[test]
 fn retry_that_is_requested_during_an_attempt_follows_it() {
     let (mut machine, mut now) = (machine(None), ZERO);
     machine.set_aside.set_active(true);
