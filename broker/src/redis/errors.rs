@@ -71,6 +71,13 @@ fn classify_reply(code: &str, reply: &str) -> BrokerError {
     let has_cause = |cause: &str| {
         code == cause || [": ", " -"].iter().any(|lead| reply.contains(&format!("{lead}{cause} ")))
     };
+    // The cluster client returns the redirection if it cannot connect to the key's owner.
+    if let ("MOVED", Some((_, node))) = (code, reply.split_once(' ')) {
+        return BrokerError::unavailable(format_args!(
+            "the Redis Cluster redirects to {node}; check that this node runs, and that this host \
+             can reach it at that address"
+        ));
+    }
     let problem = format!("Redis replied {code} {reply}");
     if TRANSIENT_CODES.into_iter().any(has_cause) {
         return BrokerError::unavailable(problem);
