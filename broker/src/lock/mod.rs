@@ -37,9 +37,10 @@ const NAMESPACE_BYTES_MAX: usize = 64;
 /// the primary, and all locks are renewed as soon as the client has moved to another one.
 ///
 /// Redis must be version 5 or newer, and allow `EVAL`, `GET`, `SET`, `DEL`, `PEXPIRE` and `TIME` on
-/// `weft:lock:*`. A lock uses the keys `weft:lock:v1:{NAMESPACE:NAME}:owner` and `...:token`, and
-/// the second expires a day after the last grant. The token is the server's time in microseconds,
-/// or the previous token plus one if that is higher.
+/// `weft:lock:*`. A Cluster must also allow `CLUSTER SLOTS` and `PING`. A lock uses the keys
+/// `weft:lock:v1:{NAMESPACE:NAME}:owner` and `...:token`, and the second expires a day after the
+/// last grant. The token is the server's time in microseconds, or the previous token plus one if
+/// that is higher.
 ///
 /// NATS must allow publishing to the `$KV.weft-locks-*` subjects and the JetStream API. A lock is
 /// the key `v1.NAME`, with `=XX` for bytes other than letters, digits, `-` and `_`, and its token

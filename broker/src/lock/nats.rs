@@ -23,6 +23,9 @@ use super::protocol::compare_and_set::{Bucket, CompareAndSet, Entry};
 use crate::{BrokerError, ServerUrl};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+/// A cluster drops the requests that arrive during an election, so opening the bucket repeats them
+/// after this time. Renewals wait for that. The time limit of the connection ends the repeats.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct KeyValue {
     client: async_nats::Client,
@@ -63,7 +66,9 @@ async fn open_bucket(
     bucket: &str,
     ttl: Duration,
 ) -> Result<Duration, BrokerError> {
-    let request = async |operation: &str, body: Value| {
+    let mut context = context.clone();
+    context.set_timeout(REPEAT_INTERVAL);
+    let request = async |operation: &str, body: Value| loop {
         let subject = format!("STREAM.{operation}.KV_{bucket}");
         let (code, text) = match context.request::<_, _, Response<Value>>(subject, &body).await {
             Ok(Response::Ok(info)) => return Ok(info["config"]["max_age"].as_u64()),
@@ -71,9 +76,10 @@ async fn open_bucket(
             Err(error) if error.kind() == RequestErrorKind::NoResponders => {
                 (ErrorCode::JETSTREAM_NOT_ENABLED, String::new())
             }
+            Err(error) if error.kind() == RequestErrorKind::TimedOut => continue,
             Err(error) => return Err(failed("open", bucket, error)),
         };
-        match code {
+        return match code {
             ErrorCode::STREAM_NOT_FOUND | ErrorCode::STREAM_NAME_EXIST => Ok(None),
             ErrorCode::JETSTREAM_NOT_ENABLED | ErrorCode::JETSTREAM_NOT_ENABLED_FOR_ACCOUNT => {
                 Err(BrokerError::misconfigured(
@@ -82,7 +88,7 @@ async fn open_bucket(
                 ))
             }
             _ => Err(failed("open", bucket, text)),
-        }
+        };
     };
     // These settings make a stream a bucket, with a history of one value.
     let config = json!({
