@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::Instant;
 
-use redis::FromRedisValue;
+use redis::{FromRedisValue, RedisResult};
 use weft_test_support::certificates::Certificates;
 use weft_test_support::servers::Server;
 use weft_test_support::{ports, wait_until};
@@ -35,14 +35,18 @@ impl Deployment {
         Self { url: format!("rediss://{addr}?{options}"), server }
     }
 
-    /// Starts a cluster of one node, which still refuses commands that span slots.
-    pub(crate) fn redis_cluster() -> Self {
+    /// Starts a cluster node that has no slots yet.
+    pub(crate) fn redis_node(arguments: &[&str]) -> Self {
         let bus = ports::reserve().port().to_string();
         let cluster = ["--cluster-enabled", "yes", "--cluster-port", &bus];
         let others = ["--cluster-announce-ip", "127.0.0.1", "--requirepass", PASSWORD];
-        let server = Server::redis(&[cluster, others].concat());
-        let url = format!("redis+cluster://:{PASSWORD}@{}", server.addr());
-        let deployment = Self { server, url };
+        let server = Server::redis(&[&cluster, &others, arguments].concat());
+        Self { url: format!("redis+cluster://:{PASSWORD}@{}", server.addr()), server }
+    }
+
+    /// Starts a cluster of one node, which still refuses commands that span slots.
+    pub(crate) fn redis_cluster() -> Self {
+        let deployment = Self::redis_node(&[]);
         deployment.query::<()>(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
         wait_until("the cluster is up", TIMEOUT, || {
             deployment.query::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok")
@@ -65,11 +69,13 @@ impl Deployment {
 
     /// Runs a command on a Redis server without TLS.
     pub(crate) fn query<T: FromRedisValue>(&self, words: &[&str]) -> T {
-        let url = format!("redis://:{PASSWORD}@{}", self.server.addr());
-        let connection = redis::Client::open(url).and_then(|client| client.get_connection());
-        let reply =
-            redis::cmd(words[0]).arg(&words[1..]).query(&mut connection.expect("Redis runs"));
-        reply.expect("Redis accepts the command")
+        self.try_query(words).expect("Redis accepts the command")
+    }
+
+    pub(crate) fn try_query<T: FromRedisValue>(&self, words: &[&str]) -> RedisResult<T> {
+        let mut client =
+            redis::Client::open(format!("redis://:{PASSWORD}@{}", self.server.addr()))?;
+        redis::cmd(words[0]).arg(&words[1..]).query(&mut client)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the brokers, locks and presets against real servers.
 
 mod access;
+mod clusters;
 mod deployment;
 mod kafka;
 mod locks;

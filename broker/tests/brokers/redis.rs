@@ -21,8 +21,8 @@ use crate::deployment::{Deployment, retry};
 use crate::suite::{Fixture, TIMEOUT, broker_status, filled, keys, wait_until_gone};
 
 /// The rules that docs/guide/brokers.md documents.
-const PUBSUB_RULE: &str = "&weft.* +publish +subscribe";
-const STREAMS_RULE: &str = "~weft.* +xadd +xread +xrevrange +expire +multi +exec";
+pub(crate) const PUBSUB_RULE: &str = "&weft.* +publish +subscribe";
+pub(crate) const STREAMS_RULE: &str = "~weft.* +xadd +xread +xrevrange +expire +multi +exec";
 
 /// A server, and the arguments with which redis-cli administers it.
 struct Redis {
@@ -92,7 +92,7 @@ fn tls_options(Certificates { ca, cert, key, .. }: &Certificates) -> String {
     format!("ca_file={ca}&cert_file={cert}&key_file={key}")
 }
 
-fn stream_key(channel: &str) -> String {
+pub(crate) fn stream_key(channel: &str) -> String {
     let parts: Vec<&str> = channel.split('.').collect();
     format!("weft.{{{}}}.{}", parts[1], parts[2])
 }
@@ -179,13 +179,13 @@ mod streams {
 }
 
 /// A mesh whose peers each have their own broker URL.
-struct Peers {
-    peers: Vec<Mesh>,
-    caches: Vec<Cache<u8>>,
+pub(crate) struct Peers {
+    pub(crate) peers: Vec<Mesh>,
+    pub(crate) caches: Vec<Cache<u8>>,
 }
 
 impl Peers {
-    async fn start(cluster: &str, urls: &[String]) -> Self {
+    pub(crate) async fn start(cluster: &str, urls: &[String]) -> Self {
         let key = weft::new_key().expect("a key");
         let (mut peers, mut caches) = (Vec::new(), Vec::new());
         for (index, url) in urls.iter().enumerate() {
@@ -194,7 +194,7 @@ impl Peers {
                 let builder = Mesh::builder(cluster).name(format!("peer-{index}")).key(key.clone());
                 match builder.broker(from_url(url).expect("a valid URL")).start().await {
                     Err(StartError::Broker { error, .. }) if error.is_transient() => return false,
-                    started => peers.push(started.expect("Redis accepts a peer")),
+                    started => peers.push(started.expect("the broker accepts a peer")),
                 }
                 true
             };

@@ -47,21 +47,21 @@ macro_rules! common {
 }
 pub(super) use common;
 
-pub(super) async fn connect(url: &str, ttl: Duration) -> Locks {
+pub(crate) async fn connect(url: &str, ttl: Duration) -> Locks {
     let connect = async || Locks::connect_with_ttl(url, "shop", ttl).await;
     retry(connect, BrokerError::is_transient).await
 }
 
-pub(super) async fn acquire(locks: &Locks, name: impl AsRef<[u8]>) -> LockGuard {
+pub(crate) async fn acquire(locks: &Locks, name: impl AsRef<[u8]>) -> LockGuard {
     let acquired = timeout(TIMEOUT, locks.lock(name).timeout(TIMEOUT).acquire()).await;
     acquired.expect("the lock becomes free").expect("the server answers")
 }
 
-pub(super) async fn try_acquire(locks: &Locks, name: impl AsRef<[u8]>) -> Option<LockGuard> {
+pub(crate) async fn try_acquire(locks: &Locks, name: impl AsRef<[u8]>) -> Option<LockGuard> {
     locks.lock(name).timeout(TIMEOUT).try_acquire().await.expect("the server answers")
 }
 
-pub(super) async fn lose(guard: &LockGuard) {
+pub(crate) async fn lose(guard: &LockGuard) {
     timeout(TIMEOUT, guard.lost()).await.expect("the lock is lost");
     assert!(!guard.is_held());
 }

@@ -1,6 +1,6 @@
 //! Locks against real servers.
 
-mod common;
+pub(crate) mod common;
 mod nats;
 mod redis;
 mod switchover;

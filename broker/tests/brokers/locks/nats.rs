@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use async_nats::ConnectOptions;
 use async_nats::jetstream::{self, Context, kv};
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use weft_broker::Locks;
-use weft_test_support::{ports, wait_until_async};
+use weft_test_support::wait_until_async;
 
 use super::common::{self, LONG, SHORT, acquire, connect, lose, try_acquire};
+use crate::clusters::nats::NatsCluster;
 use crate::deployment::{Deployment, PASSWORD};
 use crate::suite::TIMEOUT;
 
@@ -107,29 +109,28 @@ async fn server_without_jetstream_is_refused() {
     assert!(error.to_string().contains("--jetstream") && !error.is_transient(), "{error}");
 }
 
+/// A cluster drops the requests that arrive during an election. This server drops exactly one.
+#[tokio::test]
+async fn connect_repeats_an_unanswered_request() {
+    let nats = Deployment::nats();
+    let client = context(&nats).await.client();
+    let mut requests = client.subscribe("$JS.API.>").await.unwrap();
+    // The server handles a connection's commands in order.
+    client.request("unused", "".into()).await.unwrap_err();
+    let info = json!({"config": {"max_age": LONG.as_secs() * 1_000_000_000}});
+    tokio::spawn(async move {
+        requests.next().await;
+        while let Some(request) = requests.next().await {
+            client.publish(request.reply.unwrap(), info.to_string().into()).await.unwrap();
+        }
+    });
+    Locks::connect_with_ttl(&nats.url, "shop", LONG).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn replicated_bucket_grants_a_released_lock_once() {
-    let routes = [(); 3].map(|()| format!("nats://{}", ports::reserve()));
-    let servers = [0, 1, 2].map(|index| {
-        let (own, all) = (&routes[index], routes.join(","));
-        let flags =
-            format!("-js -sd . -n n{index} --cluster_name c --cluster {own} --routes {all}");
-        Deployment::nats_with(&Vec::from_iter(flags.split(' ')))
-    });
-    let config = json!({
-        "name": format!("KV_{BUCKET}"),
-        "subjects": [format!("$KV.{BUCKET}.>")],
-        "max_age": LONG.as_secs() * 1_000_000_000,
-        "max_msgs_per_subject": 1,
-        "num_replicas": 3,
-    });
-    let context = context(&servers[0]).await;
-    wait_until_async("the cluster creates the bucket", TIMEOUT, async || {
-        let reply = context.request(format!("STREAM.CREATE.KV_{BUCKET}"), &config).await;
-        reply.is_ok_and(|reply: Value| reply["config"].is_object())
-    })
-    .await;
-    let clients = join_all(servers.iter().map(|nats| connect(&nats.url, LONG))).await;
+    let cluster = NatsCluster::with_bucket(LONG).await;
+    let clients = join_all(cluster.nodes.live().map(|nats| connect(&nats.url, LONG))).await;
     for round in 0..100 {
         let guards = join_all(clients.iter().map(|locks| try_acquire(locks, "backup"))).await;
         let mut holders = Vec::from_iter(guards.into_iter().flatten());
