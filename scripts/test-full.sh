@@ -8,6 +8,7 @@
 #   agents          agents with servers, in network namespaces or alone on the machine (root)
 #   servers         stores, brokers, sinks, sources and Redis commands, alone and on real servers
 #   mysql           the SQL store on the newest MySQL
+#   clusters        brokers, sinks and locks on NATS and Redis clusters that lose a server
 #   compat          the files of all releases, and a rolling upgrade from the latest
 #   python          the Python package, also in real servers with PostgreSQL, and on MySQL
 #   interpreters    the Python package on the oldest and the newest Python, with the newest MySQL

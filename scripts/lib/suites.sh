@@ -76,6 +76,10 @@ test_servers() {
 tools[mysql]="cargo-nextest mysql-9.6 openssl"
 build_mysql() { step "mysql: build" nextest_build mysql -p weft-store --test stores; }
 test_mysql() { MYSQLD=mysql-9.6 step "mysql" nextest_run mysql 'test(mysql)'; }
+tools[clusters]="cargo-nextest nats-server redis-server"
+build_clusters() { step "clusters: build" nextest_build clusters -p weft-broker --test brokers; }
+# These mostly wait for the servers to detect a failure.
+test_clusters() { step "clusters" nextest_run clusters 'test(/^clusters::/)' --run-ignored only --test-threads 8; }
 
 tools[compat]="cargo-nextest postgres redis-server"
 build_compat() {
