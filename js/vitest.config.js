@@ -19,6 +19,14 @@ export default defineConfig({
           env: { WEFT_BROWSER: "firefox" },
         },
       },
+      {
+        extends: true,
+        test: {
+          name: "webkit",
+          include: ["tests/{faults,roles,sessions}.test.ts"],
+          env: { WEFT_BROWSER: "webkit" },
+        },
+      },
     ],
   },
 });

@@ -29,6 +29,10 @@ known=(
   nginx node openssl pgbouncer postgres postgres-18 prometheus prometheus-redis-exporter python3
   python3-dev python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo
   umoci vagrant valgrind valkey-9.1 varnishd virtual-machine weed
+  faketime firefox-esr fish groupadd ip iptables jq kcat kubernetes mariadbd mdbook memcached nats-server
+  nginx node openssl pgbouncer podman postgres postgres-18 prometheus prometheus-redis-exporter python3
+  python3-dev python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo
+  systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd webkit weed zsh
 )
 (($# > 0)) || set -- "${known[@]}"
 
@@ -38,7 +42,7 @@ need() { has "$1" || missing+=("${@:2}"); }
 for tool in "$@"; do
   case $tool in
     chromium | curl | faketime | firefox-esr | iptables | jq | kcat | openssl | pgbouncer | shellcheck \
-      | skopeo | umoci | vagrant | valgrind) need "$tool" "$tool" ;;
+      | fish | podman | skopeo | umoci | vagrant | valgrind | zsh) need "$tool" "$tool" ;;
     -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' scripts/install-tools.sh; echo "Tools: ${known[*]}"; exit ;;
     # The suite `containers` copies these into images, so other installations do not serve.
     debian-postgres) compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || missing+=(postgresql) ;;
@@ -55,6 +59,7 @@ for tool in "$@"; do
     nginx)
       need nginx nginx
       [ -e /usr/lib/nginx/modules/ngx_http_cache_purge_module.so ] || missing+=(libnginx-mod-http-cache-purge)
+      [ -e /usr/lib/nginx/modules/ngx_stream_module.so ] || missing+=(libnginx-mod-stream)
       ;;
     node) need node nodejs; need npm npm ;;
     postgres) compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgresql ;;
@@ -74,6 +79,7 @@ for tool in "$@"; do
         libpixman-1-0 libpmem1 libpng16-16 librdmacm1 libsasl2-2 libslirp0 liburing2 libvdeplug2 libbpf1)
       dpkg --status "${libraries[@]}" > /dev/null 2>&1 || missing+=("${libraries[@]}")
       ;;
+    webkit) need WebKitWebDriver webkit2gtk-driver; need Xvfb xvfb ;;
     *) [[ " ${known[*]} " == *" $tool "* ]] || die "unknown tool: $tool (known: ${known[*]})" ;;
   esac
 done

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the `weft-browser` package in js/, and tests it in Chromium and Firefox against real agents.
+# Checks the `weft-browser` package in js/, and tests it in Chromium, Firefox and WebKit.
 #
 #   scripts/test-browser.sh           build, lint, test and bench; run `cargo build` first
 #   scripts/test-browser.sh install   installs the pinned packages under js/node_modules
@@ -25,7 +25,7 @@ done
 
 [[ ${WEFT:-/} == /* ]] || WEFT=$PWD/$WEFT
 cd "$(dirname "$0")/.."
-export PATH="$PWD/target/tools/node/bin:$PWD/js/node_modules/.bin:$PATH"
+export PATH="$PWD/target/tools/node/bin:$PWD/js/node_modules/.bin:$PATH:/usr/sbin"
 export WEFT=${WEFT:-$PWD/target/debug/weft}
 command -v npm > /dev/null || die "npm is missing; run scripts/install-tools.sh"
 cd js
@@ -34,6 +34,7 @@ need_browser_and_agent() {
   CHROMIUM=$(command -v chromium) || die "chromium is missing; run scripts/install-tools.sh"
   FIREFOX=$(command -v firefox-esr) || die "firefox-esr is missing; run scripts/install-tools.sh"
   export CHROMIUM FIREFOX
+  hash nginx WebKitWebDriver Xvfb || die "a tool is missing; run scripts/install-tools.sh"
   [ -x "$WEFT" ] || die "$WEFT is missing; run cargo build"
 }
 

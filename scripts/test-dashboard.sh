@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the dashboard in headless Chromium against real agents, and lints its code.
+# Tests the dashboard in Chromium, Firefox and WebKit against real agents, and lints its code.
 #
 #   scripts/test-dashboard.sh             lint and test; run `cargo build` first
 #   scripts/test-dashboard.sh install     installs the pinned packages under target/dashboard
@@ -44,7 +44,7 @@ install_packages() {
 # Node looks for packages only in the directories above a source file.
 copy_sources() {
   rm -rf "$installed"/{*.js,page}
-  cp "$tests"/*.js "$installed"
+  cp "$tests"/*.js js/tests/support/{servers,webkit}.js "$installed"
   cp -r agent/dashboard "$installed/page"
 }
 
@@ -65,10 +65,9 @@ need_browser_and_agent() {
   [ -x target/debug/weft ] || die "target/debug/weft is missing; run cargo build"
 }
 
-run_tests() {
-  need_browser_and_agent
-  need_tools redis-server redis-cli
-  local node=(node --test --test-concurrency 2 --test-reporter spec "$installed"/*.test.js)
+# run_files FILE...
+run_files() {
+  local node=(node --test --test-concurrency 2 --test-reporter spec "$@")
   if [ "$root" = no ]; then
     echo "omitted: the partition, which needs a network namespace (--no-root)"
     "${node[@]}"
@@ -78,6 +77,14 @@ run_tests() {
     # The agents, the browser and the packet filter share a namespace that ends with the tests.
     HOST_NETNS=$(readlink /proc/self/ns/net) unshare --net sh -c 'ip link set lo up && exec "$@"' sh "${node[@]}"
   fi
+}
+
+run_tests() {
+  need_browser_and_agent
+  need_tools firefox-esr nginx openssl redis-server redis-cli WebKitWebDriver Xvfb
+  run_files "$installed"/*.test.js
+  FIREFOX=$(command -v firefox-esr) TEST_BROWSER=firefox \
+    run_files "$installed"/{agents,generated,proxy,services}.test.js
 }
 
 install_packages

@@ -49,7 +49,11 @@ export function cachedLogin(name: string): Promise<LoginRecord | undefined> {
   return tryCaches(
     async () => {
       const response = await caches.match(CACHE_KEY, { cacheName: name });
-      return response && decode(await response.text());
+      if (response) {
+        return decode(await response.text());
+      }
+      // A private window of WebKit empties a cache when its last user ends, but keeps the name.
+      return (await caches.has(name)) ? { since: 0 } : undefined;
     },
     { since: 0 },
   );

@@ -10,6 +10,7 @@ import { type Peer, startCluster } from "../example/cluster.js";
 import * as Weft from "../src/index.js";
 import { Balancer } from "./support/balancer.js";
 import { TIMEOUT_MS, launch } from "./support/browsers.js";
+import { startNginx } from "./support/servers.js";
 
 let browser: Browser;
 let cluster: Awaited<ReturnType<typeof startCluster>>;
@@ -98,6 +99,23 @@ test("two tabs share one stream, which moves when its tab closes", async () => {
   await write(c, "ann:todo", "third");
   await note(other).toEqual(["third", "saved"]);
   await expect.poll(() => balancer.streams.size).toBe(1);
+});
+
+test("page sends and receives edits through nginx, which balances over the backends", async (test) => {
+  const upstream = [a, b, c].map(({ url }) => `server ${new URL(url).host};`).join("");
+  const nginx = await startNginx(
+    TIMEOUT_MS,
+    (address) => `upstream backends { ${upstream} } gzip on; server { listen ${address};
+      location / { proxy_pass http://backends; proxy_set_header Host $http_host; } }`,
+  );
+  test.onTestFinished(nginx.stop);
+  const page = await open(nginx.url);
+  for (const [index, peer] of [a, b, c].entries()) {
+    await write(peer, "ann:todo", `edit ${index}`, []);
+    await note(page).toEqual([`edit ${index}`, "saved"]);
+  }
+  await edit(page, "mine");
+  await expect.poll(async () => (await b.agent.read("ann:todo"))?.text).toBe("mine");
 });
 
 test("reload without a backend shows stored notes, and catches up on another peer", async () => {

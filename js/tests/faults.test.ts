@@ -1,11 +1,11 @@
-// Faults of loads, tabs and the database, in Chromium and Firefox.
+// Faults of loads, tabs and the database, in all three browsers.
 
 import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, expect, test } from "vitest";
 
 import { launch } from "./support/browsers.js";
 import { snippet } from "./support/guide.js";
-import { Site, breakStorage, seenIn, statusOf } from "./support/site.js";
+import { Site, breakStorage, keepLoginRecord, seenIn, statusOf } from "./support/site.js";
 
 let browser: Browser;
 beforeAll(async () => void (browser = await launch()));
@@ -110,6 +110,7 @@ test.each(["bob", undefined])("failed change to session %s never restores ann", 
   const site = await Site.start(browser);
   const before = await site.tab();
   await before.evaluate(() => Promise.all([store.set("k", "private"), store.mutate("w", "hers")]));
+  await keepLoginRecord(site);
   await breakStorage(before);
   await before.evaluate((next) => (next ? store.init(next) : store.logout()), next);
   await before.close();

@@ -1,4 +1,4 @@
-// Tabs with different options or releases share the stream and the queue, in Chromium and Firefox.
+// Tabs with different options or releases share the stream and the queue, in all three browsers.
 
 import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";

@@ -1,11 +1,11 @@
-// Logins that a worker or a tab of an old release makes or misses, in Chromium and Firefox.
+// Logins that a worker or a tab of an old release makes or misses, in all three browsers.
 
 import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, expect, test } from "vitest";
 
 import { LOGIN } from "./fixtures/database-2.js";
 import { launch } from "./support/browsers.js";
-import { Site, breakStorage, seenIn, statusOf } from "./support/site.js";
+import { Site, breakStorage, keepLoginRecord, seenIn, statusOf } from "./support/site.js";
 
 let browser: Browser;
 beforeAll(async () => void (browser = await launch()));
@@ -63,16 +63,29 @@ test.each(CHANGES)("tab does not restore ann after a failed %s in a worker", asy
   const site = await Site.start(browser);
   const page = await tabWithData(site);
   await close(page);
+  await keepLoginRecord(site);
   await inWorker(site, `indexedDB.open = indexedDB.deleteDatabase = undefined, ${change}`);
   expect(await page.evaluate(RESTORE)).toEqual(change.includes("bob") ? ["bob"] : []);
   await page.evaluate(() => store.logout());
   await expect.poll(() => page.evaluate(() => caches.keys())).toEqual([]);
 });
 
+test("tab does not restore ann if the browser drops the record of a worker's logout", async () => {
+  const site = await Site.start(browser);
+  const page = await tabWithData(site);
+  await close(page);
+  await inWorker(site, "indexedDB.open = indexedDB.deleteDatabase = undefined, store.logout()");
+  await page.evaluate(async () => (await caches.open("weft:notes")).delete("https://weft.invalid"));
+  expect(await page.evaluate(RESTORE)).toEqual([]);
+  expect(await page.evaluate(() => store.status.storageError)).toMatch("call init");
+  expect(await page.evaluate(`store.init("bob").then(() => ${RESTORE})`)).toEqual(["bob"]);
+});
+
 test.each(CHANGES)("failed %s outlasts a crash that loses localStorage", async (change) => {
   const site = await Site.start(browser);
   const page = await tabWithData(site);
   const record = await page.evaluate(() => localStorage.getItem("weft:notes")!);
+  await keepLoginRecord(site);
   await breakStorage(page);
   await page.evaluate(change);
   await page.close();
@@ -126,6 +139,7 @@ test.each(["tab", "worker"])(
     const site = await Site.start(browser);
     const page = await tabWithData(site);
     await close(page);
+    await keepLoginRecord(site);
     await inWorker(site, "indexedDB.open = indexedDB.deleteDatabase = undefined, store.logout()");
     const run = (code: string) => (place === "tab" ? page.evaluate(code) : inWorker(site, code));
     const login = `store.init("ann").then(() => ${RESTORE})`;

@@ -51,6 +51,8 @@ check_clippy() {
 
 tools[agents]="root cargo-nextest curl faketime memcached nats-server openssl prometheus qemu
   redis-8.8 redis-server script valgrind valkey-9.1"
+tools[agents]="root cargo-nextest curl faketime fish memcached nats-server nginx openssl prometheus qemu
+  redis-8.8 redis-server script systemd-analyze valgrind valkey-9.1 zsh"
 build_agents() {
   step "agents: build" nextest_build agents -p weft-agent --tests
   step "agents: build the tutorial" cargo build --locked -p weft-features -p weft-mesh --example tutorial
@@ -124,7 +126,7 @@ tools[clients]="root node prometheus-redis-exporter python3 redis-server"
 build_clients() { compile_agent; }
 test_clients() { step "clients" scripts/test-clients.sh test "${root_options[@]}"; }
 
-tools[browsers]="root chromium firefox-esr node redis-server"
+tools[browsers]="root chromium firefox-esr nginx node openssl redis-server webkit"
 build_browsers() { compile_agent; }
 test_browsers() {
   step "browsers: dashboard" scripts/test-dashboard.sh test "${root_options[@]}"

@@ -149,6 +149,13 @@ fn is_mounted_secret(path: &Path, file: &File) -> std::io::Result<bool> {
     // Kubernetes keeps the files of a volume in a directory such as `..2026_01_31_12_00_00.1234`.
     let is_in_volume = path.iter().any(|part| part.as_encoded_bytes().starts_with(b".."));
     let is_mount_point = path.parent().unwrap_or(&path).metadata()?.dev() != metadata.dev();
+    // That misses a file of the container's own file system, which Linux reports since 5.8.
+    #[cfg(target_os = "linux")]
+    let is_mount_point = is_mount_point || {
+        use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
+        statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::empty())
+            .is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    };
     Ok(is_in_volume || is_mount_point || path.starts_with("/run/secrets"))
 }
 

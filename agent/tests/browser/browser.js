@@ -1,16 +1,22 @@
-// Drives the page in Chromium, and records everything that it must never do.
+// Drives the page in Chromium or Firefox, and records everything that it must never do.
 
 import assert from "node:assert/strict";
 import process from "node:process";
 
 import axe from "axe-core";
-import { chromium } from "playwright-core";
+import { chromium, firefox } from "playwright-core";
 
 import { TIMEOUT_MS, eventually } from "./wait.js";
 
 export const SCREENS = ["Overview", "Peers", "Propagation", "Caches", "Regions", "Trace", "Doctor"];
 
 export function launch() {
+  if (process.env.TEST_BROWSER === "firefox") {
+    // This channel drives an unmodified Firefox, over WebDriver BiDi. Playwright 1.66 needs
+    // `emulation.setMediaFeaturesOverride` for that, which Firefox 153 lacks.
+    const options = { channel: "moz-firefox", executablePath: process.env.FIREFOX };
+    return firefox.launch({ ...options, timeout: TIMEOUT_MS });
+  }
   const args = [
     "--disable-background-networking",
     "--disable-component-update",
@@ -27,9 +33,12 @@ export class Tab {
   /** Uncaught exceptions and violations of the content security policy. */
   #faults = [];
 
-  static async open(browser, url) {
+  static async open(browser, url, options = {}) {
     const tab = new Tab();
-    const context = await browser.newContext({ viewport: { width: 1280, height: 800 } });
+    const context = await browser.newContext({
+      viewport: { width: 1280, height: 800 },
+      ...options,
+    });
     context.setDefaultTimeout(TIMEOUT_MS);
     context.on("request", (request) => tab.#requests.push(request));
     context.on("weberror", (error) => tab.#faults.push(error.error().stack));
@@ -105,6 +114,13 @@ export class Tab {
       const place = `${this.page.url()} in the ${colorScheme} theme`;
       assert.ok(findings.length === 0, [place, ...findings.slice(0, 5)].join("\n"));
     }
+  }
+
+  /** Fails if the page scrolls sideways. @param {string} message */
+  async assertFits(message) {
+    const overflow = () =>
+      document.documentElement.scrollWidth - document.documentElement.clientWidth;
+    assert.equal(await this.page.evaluate(overflow), 0, message);
   }
 
   /** Fails if text became an element, a style or an invisible character. */

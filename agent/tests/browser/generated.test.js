@@ -47,11 +47,7 @@ describe("generated fleets", () => {
       await fill(screen);
       await tab.assertAccessible();
       await tab.page.setViewportSize({ width: 360, height: 800 });
-      assert.equal(
-        await tab.page.evaluate(() => document.documentElement.scrollWidth),
-        360,
-        screen,
-      );
+      await tab.assertFits(screen);
       await tab.page.setViewportSize({ width: 1280, height: 800 });
     }
   });
@@ -110,11 +106,7 @@ describe("generated fleets", () => {
       await tab.expect(".screen", /<img src=x>\\u\{1b\}\\u\{202e\}\\u\{200b\}/);
       await tab.assertOnlyText();
       assert.doesNotMatch(await tab.page.locator("#app").textContent(), /x{1000}/);
-      assert.equal(
-        await tab.page.evaluate(() => document.documentElement.scrollWidth),
-        1280,
-        screen,
-      );
+      await tab.assertFits(screen);
     }
   });
 

@@ -2,10 +2,13 @@
 
 import { chromium, firefox } from "playwright-core";
 
+import { launchWebKit } from "./webkit.js";
+
 /** Only a failing test waits this long, so the limit allows for a very busy machine. */
 export const TIMEOUT_MS = 90_000;
 /** vitest.config.js runs the tests that need a browser once with each. */
 export const IS_FIREFOX = process.env.WEFT_BROWSER === "firefox";
+export const IS_WEBKIT = process.env.WEFT_BROWSER === "webkit";
 
 function launchOptions() {
   const variable = IS_FIREFOX ? "FIREFOX" : "CHROMIUM";
@@ -24,7 +27,7 @@ function launchOptions() {
 
 const engine = IS_FIREFOX ? firefox : chromium;
 
-export const launch = () => engine.launch(launchOptions());
+export const launch = () => (IS_WEBKIT ? launchWebKit(TIMEOUT_MS) : engine.launch(launchOptions()));
 
 /**
  * Starts a browser with a temporary profile. Chromium's other contexts keep IndexedDB in memory.

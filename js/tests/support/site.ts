@@ -11,7 +11,7 @@ import { expect, onTestFinished } from "vitest";
 
 import { listen } from "../../example/cluster.js";
 import type * as Weft from "../../src/index.js";
-import { TIMEOUT_MS } from "./browsers.js";
+import { IS_WEBKIT, TIMEOUT_MS } from "./browsers.js";
 
 const PACKAGE = fileURLToPath(new URL("../..", import.meta.url));
 
@@ -155,6 +155,13 @@ export async function breakStorage(page: Page): Promise<() => Promise<void>> {
     return () => void Object.defineProperties(IDBFactory.prototype, methods);
   });
   return () => repair.evaluate((repair) => repair());
+}
+
+/** A private window of WebKit keeps a cache's entries only while that cache is open somewhere. */
+export async function keepLoginRecord(site: Site): Promise<void> {
+  if (IS_WEBKIT) {
+    await (await site.open()).evaluate(`caches.open("weft:notes").then((it) => seen.push(it))`);
+  }
 }
 
 export const statusOf = (page: Page) => expect.poll(() => page.evaluate(() => store.status));

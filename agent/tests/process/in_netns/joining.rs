@@ -222,6 +222,8 @@ fn readable_secret_is_accepted_only_as_containers_mount_it() {
     for (mounts, path, is_accepted) in [
         (&*format!("{volume}; mount -o remount,ro v"), "v/key", true),
         (bind, "/run/key", true),
+        ("touch bound; mount --bind -o ro key bound", "bound", true),
+        ("touch bound; mount --bind key bound", "bound", false),
         (copy, "/run/secrets/key", true),
         (&format!("{copy}; chmod 666 /run/secrets/key"), "/run/secrets/key", false),
         (volume, "v/key", false),

@@ -11,6 +11,7 @@ mod client_errors;
 mod closed_connections;
 mod codecs;
 mod commands;
+mod completions;
 mod control;
 mod dashboard_access;
 mod demo;

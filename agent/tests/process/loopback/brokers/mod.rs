@@ -1,6 +1,7 @@
 //! Agents with real Redis and NATS servers, as brokers and as the targets of sinks.
 
 mod mesh;
+mod proxy;
 mod regions;
 mod settings;
 mod sinks;

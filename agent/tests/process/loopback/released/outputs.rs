@@ -5,26 +5,24 @@ use std::process::Stdio;
 
 use serde_json::{Deserializer, Value};
 use weft_test_support::ports;
+use weft_test_support::servers::Server;
 
 use super::released_lines;
 use crate::agents::{Agent, signal};
 use crate::loopback::resp::wait_for_leader;
 use crate::loopback::strong::{voter, wait_until_healthy};
-use crate::support::loopback_agent;
 
 #[test]
+#[ignore = "needs redis-server"]
 fn released_output_fields_are_printed() {
     let dir = tempfile::tempdir().unwrap();
-    let (resp, server) = (ports::reserve(), ports::reserve());
+    let (resp, server) = (ports::reserve(), Server::redis(&[]));
     let agent = Agent::start(voter("a", "a", dir.path()).with("--resp", resp));
     wait_until_healthy(&agent);
-    // An agent of another mesh stands in for a Redis server.
-    let other = Agent::start(loopback_agent("redis").with("--resp", server));
-    for agent in [&agent, &other] {
-        wait_for_leader(std::slice::from_ref(agent));
-    }
+    wait_for_leader(std::slice::from_ref(&agent));
     for line in released_lines(&["fc357ba", "03dc0ac"], "outputs.txt") {
-        let line = line.replace("RESP", &resp.to_string()).replace("SERVER", &server.to_string());
+        let line = line.replace("RESP", &resp.to_string());
+        let line = line.replace("SERVER", &server.addr().to_string());
         let (args, pointers) = line.split_once(": ").unwrap();
         let mut command = agent.client();
         command.args(args.split(' ')).arg("--output=json").current_dir(&dir);

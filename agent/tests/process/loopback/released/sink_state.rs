@@ -8,13 +8,13 @@ use std::{fs, thread};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use weft_test_support::servers::Server;
 use weft_test_support::{ports, wait_until};
 
 use super::replicas::dump;
 use super::sinks::events;
 use super::{copy_of, fixture, recorded, restore};
 use crate::agents::{Agent, AgentSpec};
-use crate::loopback::resp::wait_for_leader;
 use crate::support::{TIMEOUT, loopback_agent};
 
 const RELEASE: &str = "03dc0ac";
@@ -50,23 +50,17 @@ fn http_target() -> (SocketAddr, mpsc::Receiver<String>) {
     (address, paths)
 }
 
-/// Starts an agent of another mesh, which stands in for a Redis server.
-fn redis_target() -> (SocketAddr, Agent) {
-    let address = ports::reserve();
-    let agent = Agent::start(loopback_agent("redis").with("--resp", address));
-    wait_for_leader(std::slice::from_ref(&agent));
-    (address, agent)
-}
-
 fn restore_shared_state(copy: &TempDir) -> Agent {
     let spec = loopback_agent("b").with("--replicated", "weft.sinks");
     restore(RELEASE, spec, &copy.path().join("sink-state"))
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn released_backlogs_are_delivered() {
     let (copy, recorded) = (copy_of(RELEASE), recorded(RELEASE));
-    let ((cdn, paths), (feed, _redis)) = (http_target(), redis_target());
+    let ((cdn, paths), redis) = (http_target(), Server::redis(&[]));
+    let feed = redis.addr();
     let agent = restore(RELEASE, candidate(&copy, [cdn, feed]), &copy.path().join("sinks"));
     wait_until("both backlogs are delivered", TIMEOUT, || {
         let is_done = |sink: &Value| sink["delivered"] != 0 && sink["pending"] == 0;
@@ -92,9 +86,11 @@ fn released_shared_state_keeps_its_entries() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn released_shared_state_is_read_by_a_candidate() {
     let copy = copy_of(RELEASE);
-    let (replica, (feed, _redis)) = (restore_shared_state(&copy), redis_target());
+    let (replica, redis) = (restore_shared_state(&copy), Server::redis(&[]));
+    let feed = redis.addr();
     // The target of `cdn` stays down, so its key remains set aside.
     let spec = candidate(&copy, [ports::reserve(), feed]).with("--seed", replica.mesh());
     let agent = restore(RELEASE, spec, &copy.path().join("sinks"));
