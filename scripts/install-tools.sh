@@ -17,22 +17,11 @@ has() { command -v "$1" > /dev/null; }
 
 known=(
   actionlint cargo-deny cargo-nextest chromium coredns curl debian-postgres debian-python3 docker
-  faketime firefox-esr groupadd ip iptables jq kcat kubernetes mariadbd mdbook memcached nats-server
-  mysql-8.4 mysql-9.6
-  nginx node openssl pgbouncer postgres postgres-18 prometheus prometheus-redis-exporter python3
-  python3-dev python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo
-  systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd weed
-  nginx node openssl pgbouncer postgres postgres-18 prometheus prometheus-2.34
-  prometheus-redis-exporter python3 python3-dev python3.10 python3.14 qemu redis-8.8 redis-server
-  script shasum shellcheck skopeo systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd weed
-  faketime firefox-esr ip iptables jq kcat kubernetes mariadbd mdbook memcached nats-server
-  nginx node openssl pgbouncer postgres postgres-18 prometheus prometheus-redis-exporter python3
-  python3-dev python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo
-  umoci vagrant valgrind valkey-9.1 varnishd virtual-machine weed
-  faketime firefox-esr fish groupadd ip iptables jq kcat kubernetes mariadbd mdbook memcached nats-server
-  nginx node openssl pgbouncer podman postgres postgres-18 prometheus prometheus-redis-exporter python3
-  python3-dev python3.10 python3.14 qemu redis-8.8 redis-server script shasum shellcheck skopeo
-  systemd-analyze umoci vagrant valgrind valkey-9.1 varnishd webkit weed zsh
+  faketime firefox-esr fish ip iptables jq kcat kubernetes mariadbd mdbook memcached mysql-8.4
+  mysql-9.6 nats-server nginx node openssl pgbouncer podman postgres postgres-18 prometheus
+  prometheus-2.34 prometheus-redis-exporter python3 python3-dev python3.10 python3.14 qemu redis-8.8
+  redis-server script shasum shellcheck skopeo umoci vagrant valgrind valkey-9.1 varnishd
+  virtual-machine webkit weed zsh
 )
 (($# > 0)) || set -- "${known[@]}"
 
@@ -41,8 +30,8 @@ missing=()
 need() { has "$1" || missing+=("${@:2}"); }
 for tool in "$@"; do
   case $tool in
-    chromium | curl | faketime | firefox-esr | iptables | jq | kcat | openssl | pgbouncer | shellcheck \
-      | fish | podman | skopeo | umoci | vagrant | valgrind | zsh) need "$tool" "$tool" ;;
+    chromium | curl | faketime | firefox-esr | fish | iptables | jq | kcat | openssl | pgbouncer \
+      | podman | shellcheck | skopeo | umoci | vagrant | valgrind | zsh) need "$tool" "$tool" ;;
     -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' scripts/install-tools.sh; echo "Tools: ${known[*]}"; exit ;;
     # The suite `containers` copies these into images, so other installations do not serve.
     debian-postgres) compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || missing+=(postgresql) ;;

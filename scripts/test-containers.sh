@@ -13,6 +13,7 @@
 #
 #   image        builds only the agent, without optimisation, and packages its image
 #   docker       that image, on Docker
+#   podman       that image, on rootless Podman
 #   daemonset    daemonset.yaml on three nodes: upgrade, update, drain, taint, full, one, access, metrics
 #   sidecar      sidecar.yaml: upgrade, update, taint, drain, spread, one, metrics
 #   voters       voters.yaml: upgrade, update, drain, taint, one, access, metrics
@@ -80,17 +81,17 @@ steps=()
 for arg in "$@"; do
   case $arg in
     build | kubernetes | compose | ipv6 | multicast) steps+=("$arg") ;;
-    image | docker | daemonset | sidecar | voters | daemonset:* | sidecar:* | voters:*) steps+=("$arg") ;;
+    image | docker | podman | daemonset | sidecar | voters | daemonset:* | sidecar:* | voters:*) steps+=("$arg") ;;
     --cold-starts=[1-9] | --cold-starts=[1-9][0-9]) cold_starts=${arg#*=} ;;
     -h | --help) usage ;;
     *) die "unknown argument: $arg (see --help)" ;;
   esac
 done
-((${#steps[@]} > 0)) || steps=(build kubernetes compose ipv6 multicast image docker daemonset sidecar voters)
+((${#steps[@]} > 0)) || steps=(build kubernetes compose ipv6 multicast image docker podman daemonset sidecar voters)
 
 if [[ ${steps[*]} != @(build|image|build image) ]]; then
   [ "$(id -u)" = 0 ] || die "the sandbox needs root, to map its user IDs"
-  need_tools "$python" ip iptables openssl target/tools/{compose/bin/docker-compose,coredns/bin/coredns} \
+  need_tools "$python" ip iptables openssl podman target/tools/{compose/bin/docker-compose,coredns/bin/coredns} \
     target/tools/{docker/usr/sbin/dockerd,kubernetes/bin/kubelet,prometheus-2.34/bin/prometheus}
 fi
 for name in "${steps[@]}"; do

@@ -20,7 +20,6 @@
 #   benchmarks      the tests of the benchmarks (root)
 #   platforms       macOS, smaller feature sets, packages and the Vagrantfile
 #   containers      the image, manifests and example on Kubernetes, Docker, IPv6 and multicast (root)
-#   containers      the example for containers on Kubernetes, Compose, IPv6 and multicast (root)
 #   systemd         the Debian package in a virtual machine with systemd as PID 1 (root)
 #   macos-limits    the basic tier with only 127.0.0.1 and a soft limit of 256 open files (root)
 #   interleavings   the cache under a test scheduler

@@ -49,10 +49,8 @@ check_clippy() {
   step "clippy: layers and conventions" scripts/lint.sh tidy
 }
 
-tools[agents]="root cargo-nextest curl faketime memcached nats-server openssl prometheus qemu
-  redis-8.8 redis-server script valgrind valkey-9.1"
 tools[agents]="root cargo-nextest curl faketime fish memcached nats-server nginx openssl prometheus qemu
-  redis-8.8 redis-server script systemd-analyze valgrind valkey-9.1 zsh"
+  redis-8.8 redis-server script valgrind valkey-9.1 zsh"
 build_agents() {
   step "agents: build" nextest_build agents -p weft-agent --tests
   step "agents: build the tutorial" cargo build --locked -p weft-features -p weft-mesh --example tutorial
@@ -78,6 +76,7 @@ test_servers() {
 tools[mysql]="cargo-nextest mysql-9.6 openssl"
 build_mysql() { step "mysql: build" nextest_build mysql -p weft-store --test stores; }
 test_mysql() { MYSQLD=mysql-9.6 step "mysql" nextest_run mysql 'test(mysql)'; }
+
 tools[clusters]="cargo-nextest nats-server redis-server"
 build_clusters() { step "clusters: build" nextest_build clusters -p weft-broker --test brokers; }
 # These mostly wait for the servers to detect a failure.
@@ -189,12 +188,12 @@ check_platforms() {
 }
 
 tools[containers]="root coredns debian-postgres debian-python3 docker jq kubernetes openssl
-  prometheus-2.34 python3 shasum umoci"
+  podman prometheus-2.34 python3 shasum umoci"
 build_containers() { step "containers: build" scripts/test-containers.sh build image; }
 test_containers() {
   local platform
   ((${#root_options[@]} == 0)) || return 0
-  for platform in kubernetes compose ipv6 multicast docker daemonset sidecar voters; do
+  for platform in kubernetes compose ipv6 multicast docker podman daemonset sidecar voters; do
     step "containers: $platform" scripts/test-containers.sh "$platform"
   done
 }

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import docker
 import images
+import podman
 import sandbox
 from compose import Compose
 from hosts import Ipv6, Multicast
@@ -25,6 +26,7 @@ PLATFORMS: dict[str, Callable[[], Platform]] = {
     "ipv6": Ipv6,
     "multicast": Multicast,
 }
+ENGINES = {"docker": docker.check_image, "podman": podman.check_image}
 ROOT = Path(__file__).resolve().parents[2]
 WORK = ROOT / "target/containers"
 
@@ -34,8 +36,8 @@ def run_inside(stage: str, scenarios: list[str], cold_starts: int) -> bool:
         try:
             if stage == "images":
                 images.build()
-            elif stage == "docker":
-                docker.check_image()
+            elif stage in ENGINES:
+                ENGINES[stage]()
             elif stage in MANIFESTS:
                 MANIFESTS[stage]().run(scenarios)
             else:
@@ -48,7 +50,7 @@ def run_inside(stage: str, scenarios: list[str], cold_starts: int) -> bool:
 
 def run_outside(stage: str) -> bool:
     home, shared = WORK / stage, {sandbox.TOOLS: ROOT / "target/tools"}
-    if stage in ("docker", *MANIFESTS):
+    if stage in (*ENGINES, *MANIFESTS):
         shared[sandbox.PACKAGED] = WORK / "packaged"
     else:
         archives = WORK / "archives" / image_inputs()
@@ -102,7 +104,7 @@ def main() -> bool:
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     stage, _, selection = options.stage.partition(":")
-    if stage not in ("images", "docker", *PLATFORMS, *MANIFESTS):
+    if stage not in ("images", *ENGINES, *PLATFORMS, *MANIFESTS):
         parser.error(f"unknown stage: {stage}")
     known = MANIFESTS[stage].scenarios if stage in MANIFESTS else ()
     selected = selection.split(",") if selection else known
