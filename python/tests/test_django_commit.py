@@ -263,14 +263,6 @@ def test_test_case_caches_and_runs_transactions_as_production_does(cache, name):
     assert name(1) == "old"
 
 
-def test_transaction_from_raw_sql_is_reported(monkeypatch, caplog):
-    transaction.atomic(int)()
-    assert not caplog.text
-    monkeypatch.setattr(connection, "vendor", "postgresql")
-    connection.cursor().execute("begin;")
-    assert "began with raw SQL" in caplog.text
-
-
 def test_lazy_query_set_is_reported(cache, caplog):
     cache.get_or_load(1, QuerySet)
     assert "has not been evaluated" in caplog.text

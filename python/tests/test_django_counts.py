@@ -120,15 +120,3 @@ def test_cold_start_and_frequent_writes_with_hits_do_not_warn(near, caplog):
     for _ in range(300):
         near.set("k", 1), near.get("k"), near.get("k")
     assert caplog.text == ""
-
-
-@only("database")
-def test_transaction_that_has_only_called_a_function_keeps_its_hits(near, monkeypatch):
-    near.set("k", 1), near.get("k")
-    # SQLite stands in for PostgreSQL, whose probe finds no write.
-    monkeypatch.setattr("weft_mesh._orm.routines.Statements.ask", lambda _: False)
-    monkeypatch.setattr(connection, "vendor", "postgresql")
-    with transaction.atomic():
-        connection.cursor().execute("SELECT hex(1)")
-        assert near.get("k") == 1
-    assert counts(near) == {"hits": 1, "misses": 1, "fills": 1}

@@ -2,9 +2,15 @@
 
 import asyncio
 import os
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
 
 import pytest
+from django.core.cache import caches
+from django.db import connection, connections, transaction
+from django.db.utils import ConnectionHandler
 from sqlalchemy import create_engine, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -12,6 +18,7 @@ from sqlalchemy.orm import Session
 
 import weft_mesh as weft
 from apps.postgres.database import new_primary
+from django_support import stores
 from support import eventually
 from weft_mesh._orm.routines import rows_of
 
@@ -196,3 +203,38 @@ def test_doubt_of_another_thread_leaves_a_function_with_its_own_session_cached(c
     with Session(engine) as db, ThreadPoolExecutor(1) as pool:
         pool.submit(db.execute, READ).result()
         assert [price(), price(), price.stats().hits] == [10, 10, 1]
+
+
+@pytest.fixture
+def django(postgres: Any) -> Iterator[None]:
+    """Makes the server this thread's default database."""
+    settings = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "weft"}
+    settings |= {"HOST": "127.0.0.1", "PORT": postgres.info.port}
+    previous = connections["default"]
+    connections["default"] = ConnectionHandler({"default": settings})["default"]
+    yield
+    connection.close()
+    connections["default"] = previous
+
+
+@pytest.mark.usefixtures("django")
+@pytest.mark.parametrize(("function", "hits"), [("harmless", 1), ("raise_price", 0)])
+def test_near_cache_keeps_its_hits_after_a_routine_that_only_reads(
+    tmp_path: Path, function: str, hits: int
+) -> None:
+    with stores("database", tmp_path, ""):
+        near = caches["default"]
+        near.set("k", 1), near.get("k")
+        with transaction.atomic():
+            connection.cursor().execute(f"SELECT {function}()")
+            assert near.get("k") == 1
+            transaction.set_rollback(True)
+        assert near.stats().hits == hits
+
+
+@pytest.mark.usefixtures("django")
+def test_django_transaction_from_raw_sql_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+    transaction.atomic(int)()
+    assert not caplog.text
+    connection.cursor().execute("begin;")
+    assert "began with raw SQL" in caplog.text
