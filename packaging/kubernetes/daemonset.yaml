@@ -89,7 +89,7 @@ spec:
       automountServiceAccountToken: false
       # Service links could inject variables that start with WEFT_ and override settings.
       enableServiceLinks: false
-      # The agent leaves the mesh within 3 s of SIGTERM; no preStop hook is needed.
+      # The agent leaves the mesh within 9 s of SIGTERM; no preStop hook is needed.
       terminationGracePeriodSeconds: 10
       securityContext:
         runAsNonRoot: true
