@@ -20,6 +20,8 @@ pub(crate) struct Covering {
     pub(crate) record: TracedRecord,
     /// Whether this peer is among the record's targets.
     pub(crate) is_targeted: bool,
+    /// Whether this peer has published it.
+    pub(super) is_own: bool,
     pub(super) cover: Cover,
 }
 
@@ -57,11 +59,11 @@ impl Filter {
                     region: note.region.as_ref().map(|region| region.as_str().to_owned()),
                     soft: note.soft,
                     possible: holds.is_none(),
-                    age_ms: None,
+                    published_at_ms: Some(batch.base.millis()),
                 };
                 let (own, zone) = (node.origin().peer, &node.config().zone);
                 let is_targeted = note.targets.as_ref().is_none_or(|all| all.include(own, zone));
-                visit(Covering { record, is_targeted, cover });
+                visit(Covering { record, is_targeted, is_own: origin == node.origin(), cover });
             };
             match &records {
                 Records::Texts(texts) if !matches!(kind, RecordKind::Key | RecordKind::Cascade) => {

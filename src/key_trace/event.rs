@@ -87,7 +87,7 @@ pub struct TracedCopy {
     /// add others.
     pub state: String,
     /// The [age](crate::cache::Description::age) of a cached value. For a replicated one, the time
-    /// since its last write, which depends on the wall clocks of both peers.
+    /// since its last write if that is known, which depends on the wall clocks of both peers.
     pub age_ms: Option<u64>,
     /// The time until a fresh value expires. `None` without one, or if it never expires.
     pub expires_in_ms: Option<u64>,
@@ -158,7 +158,7 @@ pub struct TracedRecord {
     pub soft: bool,
     /// Whether it only may cover the key, because that depends on tags or leases that are unknown.
     pub possible: bool,
-    /// The time since this peer published or received it, in [`TraceLane::earlier`] and
-    /// [`TraceLane::last_invalidation`].
-    pub age_ms: Option<u64>,
+    /// When it was published, in milliseconds since the Unix epoch on its origin's clock. `None`
+    /// from a peer of 0.1.2 or earlier.
+    pub published_at_ms: Option<u64>,
 }

@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use weft_cache::{BootTime, TAGS_MAX, is_lease};
 use weft_proto::id::{KeyHash, KeyHasher};
 
+use super::cover::Covering;
 use super::event::{TraceEvent, TraceLane, TracePosition, TraceRequest, TracedRecord};
 use crate::publish::Publisher;
 
@@ -36,16 +37,6 @@ impl Cover {
     }
 }
 
-/// A logged record that precedes the filter.
-pub(super) struct Earlier {
-    pub(super) record: TracedRecord,
-    pub(super) cover: Cover,
-    /// Whether this peer published the record, or is among its targets.
-    pub(super) is_applied: bool,
-    /// In microseconds since system boot. `None` if the log has evicted it during the search.
-    pub(super) logged_at: Option<u64>,
-}
-
 /// A traced key, shared by all of its readers.
 pub(crate) struct Filter {
     pub(crate) namespace: String,
@@ -64,7 +55,7 @@ struct State {
     /// The number of events that have been overwritten.
     overwritten: u64,
     /// `None` until the log has been searched.
-    earlier: Option<Vec<Earlier>>,
+    earlier: Option<Vec<Covering>>,
     /// The tags that the key has had, or `None` if it has not been seen in a cache.
     tags: Option<Vec<u32>>,
 }
@@ -113,24 +104,20 @@ impl Filter {
         let resumed = after.filter(|after| after.filter == self.installed_at);
         let TracePosition { next, earlier: has_earlier, .. } = resumed.unwrap_or_default();
         let skipped = usize::try_from(next.saturating_sub(state.overwritten)).unwrap_or(usize::MAX);
-        let dated = |record: &TracedRecord, at_us: Option<u64>| TracedRecord {
-            age_ms: at_us.map(|at_us| now_us.saturating_sub(at_us) / 1_000),
-            ..record.clone()
-        };
         // The tags may have become known since the search.
         let earlier = state.earlier.iter().flatten().filter_map(|it| {
             let holds = it.cover.holds(state.tags.as_deref());
-            let record =
-                TracedRecord { possible: holds.is_none(), ..dated(&it.record, it.logged_at) };
-            (holds != Some(false)).then_some((record, it.is_applied))
+            let record = TracedRecord { possible: holds.is_none(), ..it.record.clone() };
+            (holds != Some(false)).then_some((record, it.is_own || it.is_targeted))
         });
         let buffered = state.events.iter().filter_map(|event| {
-            let record = dated(event.record.as_ref()?, Some(self.installed_at + event.at_us));
-            Some((record, matches!(&*event.event, "publish" | "apply")))
+            Some((event.record.clone()?, matches!(&*event.event, "publish" | "apply")))
         });
         // An overwritten event would be newer than any earlier record.
         let known = earlier.clone().filter(|_| state.overwritten == 0).chain(buffered);
-        let last = known.rev().find(|(record, is_applied)| *is_applied && !record.possible);
+        let applied = known.filter(|(record, is_applied)| *is_applied && !record.possible);
+        // A repair can deliver an old record after a newer one.
+        let last = applied.max_by_key(|(record, _)| record.published_at_ms);
         TraceLane {
             position: Some(TracePosition {
                 filter: self.installed_at,
@@ -153,7 +140,7 @@ impl Filter {
         self.state().tags.clone()
     }
 
-    pub(super) fn set_earlier(&self, records: Vec<Earlier>) {
+    pub(super) fn set_earlier(&self, records: Vec<Covering>) {
         self.state().earlier = Some(records);
     }
 

@@ -166,7 +166,7 @@ impl Peer {
         if self.replicas.awaits_checkpoint() {
             self.replicas.take_checkpoints(&self.node, self.extensions.is_writing(), now.at);
         }
-        self.traced_keys.begin_iteration(&mut self.node, &self.registry, now.at);
+        self.traced_keys.begin_iteration(&mut self.node, &self.registry);
         self.receive(now, driver);
         self.key_requests.update(&mut self.node, &self.registry.key_requests, now);
         if self.extensions.is_publishing(&self.replicas) {

@@ -26,9 +26,9 @@ impl TracedKeys {
     /// Adopts new filters, drops expired ones and advances a search. Without filters, this is one
     /// relaxed load.
     #[inline]
-    pub(super) fn begin_iteration(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
+    pub(super) fn begin_iteration(&mut self, node: &mut Node, registry: &Registry) {
         if registry.key_traces.is_active() || !self.filters.is_empty() {
-            self.refresh(node, registry, now);
+            self.refresh(node, registry);
         }
     }
 
@@ -60,9 +60,8 @@ impl TracedKeys {
     }
 
     #[cold]
-    fn refresh(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
-        let boot_time = registry.time().now();
-        let current = registry.key_traces.filters(boot_time);
+    fn refresh(&mut self, node: &mut Node, registry: &Registry) {
+        let current = registry.key_traces.filters(registry.time().now());
         self.filters.retain(|(known, _)| current.iter().any(|filter| Arc::ptr_eq(filter, known)));
         for filter in current {
             if !self.filters.iter().any(|(known, _)| Arc::ptr_eq(known, &filter)) {
@@ -72,8 +71,7 @@ impl TracedKeys {
         node.record_transfers(!self.filters.is_empty());
         if let Some((filter, search)) = self.filters.iter_mut().find(|(_, search)| search.is_some())
         {
-            *search =
-                search.take().and_then(|search| search.advance(node, filter, (now, boot_time)));
+            *search = search.take().and_then(|search| search.advance(node, filter));
         }
     }
 

@@ -14,7 +14,7 @@ use super::crdt::field_range;
 use super::entry::Entry;
 use super::expiry::NEVER;
 use super::namespace::{ReplicaShared, ReplicaTable};
-use super::write_time::time_of;
+use super::write_time::{dated_version, time_of};
 use crate::key_trace::TracedCopy;
 use crate::types::Digest;
 
@@ -101,15 +101,18 @@ impl AuditedReplica {
         let mut found = None;
         self.0.storage.walk(field_range(hash.0), now, |_, entries| {
             for entry in entries.iter().filter(|entry| entry.key() == key) {
-                let (version, deadline) = found.unwrap_or_default();
-                found = Some((entry.written_version().max(version), entry.deadline.max(deadline)));
+                let (newest, deadline) = found.unwrap_or((Some(0), 0));
+                // An entry without a time could be the newest.
+                let both = newest.zip(dated_version(entry.stamp.version, entry.content().tags));
+                found = Some((both.map(|(a, b)| a.max(b)), entry.deadline.max(deadline)));
             }
             true
         });
         let Some((version, deadline)) = found else { return TracedCopy::new("absent", None, None) };
-        let age = (UNIX_EPOCH + wall).duration_since(time_of(version)).unwrap_or_default();
+        let age =
+            |version| (UNIX_EPOCH + wall).duration_since(time_of(version)).unwrap_or_default();
         let left = (deadline != NEVER).then(|| Duration::from_nanos(deadline.saturating_sub(now)));
-        TracedCopy::new("replicated", Some(age), left)
+        TracedCopy::new("replicated", version.map(age), left)
     }
 
     /// Changes the bytes of a value and its key but not its version, which anti-entropy cannot detect.

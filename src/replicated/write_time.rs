@@ -73,13 +73,20 @@ pub(super) const fn start_version(boot: u64) -> u64 {
 /// Returns the ordinary version that corresponds to the time of a write, given its own version, its
 /// writer's generation and its encoded tags.
 pub(super) fn written_version(version: u64, boot: u64, tags: &[u8]) -> u64 {
+    // A write without a time is no older than its process.
+    dated_version(version, tags).unwrap_or_else(|| version.max(start_version(boot)))
+}
+
+/// Like [`written_version`], but returns `None` for a provisional write without a tag, such as an
+/// extension's.
+pub(super) fn dated_version(version: u64, tags: &[u8]) -> Option<u64> {
     // A peer of an earlier release may have copied the tag to a later write.
     let tagged = tags.strip_prefix(TAG_START);
     let tagged = tagged.and_then(|rest| rest.strip_prefix(&version.to_le_bytes()[..4]));
     match tagged.and_then(<[u8]>::first_chunk::<TIME_BYTES>) {
-        Some(&[a, b, c, d, e, f]) => u64::from_le_bytes([a, b, c, d, e, f, 0, 0]) << VERSION_SHIFT,
-        // The writes of extensions have no tag, but they are no older than their process.
-        None if version < ORDINARY_VERSION_MIN => version.max(start_version(boot)),
-        None => version,
+        Some(&[a, b, c, d, e, f]) => {
+            Some(u64::from_le_bytes([a, b, c, d, e, f, 0, 0]) << VERSION_SHIFT)
+        }
+        None => (version >= ORDINARY_VERSION_MIN).then_some(version),
     }
 }

@@ -345,7 +345,8 @@ impl Client {
         let hint = match error {
             _ if !has_port => "; --agent has no port, so 80 was used instead of 7980",
             ureq::Error::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
-                "; run `weft agent` in your mesh, or give an agent's address with --agent"
+                "; run `weft agent` in your mesh (for Python workers, `weft agent $(python -m \
+                 weft_mesh)`), or give an agent's address with --agent"
             }
             _ => "",
         };

@@ -10,7 +10,7 @@ use clap::Args;
 
 use super::client::ConnectionArgs;
 use super::exit::{EXIT_CODES_HELP, Failure, USAGE};
-use super::namespace::NamespaceArg;
+use super::namespace::{NamespaceArg, warn_if_unused};
 use super::output::{self, Format, PipeState, printable};
 use crate::http::check_key_length;
 use crate::http::types::Report;
@@ -88,6 +88,9 @@ pub(super) fn run(args: &TraceArgs) -> Result<ExitCode, Failure> {
         let is_last = args.duration.is_some_and(|limit| elapsed >= limit + grace);
         if is_first {
             args.namespace.warn_if_default();
+            if document.lanes.iter().all(|lane| copy(lane).0 == "no_cache") {
+                warn_if_unused(&client, std::slice::from_ref(&request.namespace));
+            }
         }
         has_traced |= document.lanes.iter().any(|lane| problem(lane).is_none());
         let may_trace = !is_last && document.lanes.iter().any(|it| it.report == Report::Pending);
@@ -173,6 +176,8 @@ struct Screen {
 
 #[derive(Default)]
 struct PeerState {
+    /// Whether the peer has recovered from a problem, and its copy has not been printed since.
+    owes_copy: bool,
     problem: Option<(&'static str, &'static str)>,
     /// The time of the peer's latest event.
     previous_us: Option<u64>,
@@ -231,7 +236,7 @@ impl Screen {
                 next
             });
             let (known, peers) = &mut self.earlier[index];
-            // A peer that needed a repair has logged it late.
+            // An older peer reports no age.
             let age_ms = known.age_ms.max(record.age_ms);
             if known.possible {
                 known.clone_from(record);
@@ -249,6 +254,11 @@ impl PeerState {
         if std::mem::replace(&mut self.problem, problem(lane)) != self.problem {
             let (word, explanation) = self.problem.unwrap_or(("ok", "it is tracing"));
             line("", word, explanation);
+            self.owes_copy = self.problem.is_none();
+        }
+        if let Some(copy) = lane.copy.as_ref().filter(|_| self.owes_copy && !lane.searching) {
+            self.owes_copy = false;
+            line("", &copy.state, &copy.text);
         }
         if lane.interrupted {
             self.previous_us = None;
@@ -328,6 +338,12 @@ mod tests {
         ];
         assert_eq!(lines(&mut screen, lanes(false, &[])), expected);
         assert!(lines(&mut screen, lanes(false, &[])).is_empty());
+
+        let back =
+            |searching| vec![LaneRow { copy: Some(copy.clone()), searching, ..lane("c", &[]) }];
+        assert_eq!(lines(&mut screen, back(true)), ["c ok it is tracing"]);
+        assert_eq!(lines(&mut screen, back(false)), ["c cached for 1.0s"]);
+        assert!(lines(&mut screen, back(false)).is_empty());
     }
 
     #[test]

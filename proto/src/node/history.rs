@@ -40,15 +40,7 @@ impl Node {
     /// Returns when this peer issued one of its records, if the record is still in the log.
     #[must_use]
     pub fn issued_at(&self, seq: Seq) -> Option<Instant> {
-        self.logged_at(self.origin(), seq)
-    }
-
-    /// Returns when this peer issued or received a record, if the record is still in the log.
-    /// Takes time in proportion to the number of later batches.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn logged_at(&self, origin: Origin, seq: Seq) -> Option<Instant> {
-        self.streams.logged_at(origin, seq)
+        self.streams.logged_at(self.origin(), seq)
     }
 
     /// Returns the streams that were recently forgotten or retired, with their final sequence

@@ -160,33 +160,38 @@ fn trace_returns_the_newest_logged_records_once() {
 #[test]
 fn trace_dates_the_copy_and_the_last_invalidation_that_applies() {
     const MINUTE: Duration = Duration::from_secs(60);
-    let (mut sim, [a, b, c], [writer, holder, _]) = mesh(None);
+    let (mut sim, [a, b, c], [writer, holder, _target]) = mesh(None);
     writer.invalidate(KEY).try_now().unwrap();
     sim.run_for(MINUTE);
     assert!(holder.reserve(KEY).fill_with_options(1, &EntryOptions::new().ttl(10 * MINUTE)));
     writer.invalidate(KEY).only_peers(["c"]).try_now().unwrap();
     writer.invalidate_tag("guests").try_now().unwrap();
-    sim.run_for(MINUTE);
+    sim.run_for(MINUTE / 2);
+    // This peer receives the records long after they were published.
+    let late = sim.start("late");
+    sim.run_for(MINUTE / 2);
     let seconds = |millis: Option<u64>| millis.map(|millis| (millis + 500) / 1_000);
     let states = |sim: &mut Sim| {
-        [a, b, c].map(|peer| {
+        [a, b, c, late].map(|peer| {
             trace(sim, peer, &request());
             sim.wake(peer);
             sim.run_for(Duration::from_nanos(1));
             let lane = trace(sim, peer, &request());
             let (copy, last) = lane.copy.zip(lane.last_invalidation).unwrap();
-            let times = [copy.age_ms, copy.expires_in_ms, last.age_ms].map(seconds);
+            let age_ms = last.published_at_ms.map(|at| sim.time_at(peer).wall.as_millis() - at);
+            let times = [copy.age_ms, copy.expires_in_ms, age_ms].map(seconds);
             (copy.state, last.seq, times)
         })
     };
     let absent = |seq, age| ("absent".to_owned(), seq, [None, None, Some(age)]);
     let cached = ("cached".to_owned(), 1, [Some(60), Some(540), Some(120)]);
-    assert_eq!(states(&mut sim), [absent(2, 60), cached, absent(2, 60)]);
+    let no_cache = |seq, age| ("no_cache".to_owned(), seq, [None, None, Some(age)]);
+    assert_eq!(states(&mut sim), [absent(2, 60), cached, absent(2, 60), no_cache(1, 120)]);
 
     // The filters now exist, so this one comes from their buffers.
     writer.invalidate_prefix("eu/").try_now().unwrap();
     sim.run_for(MINUTE / 2);
-    assert_eq!(states(&mut sim), [absent(4, 30), absent(4, 30), absent(4, 30)]);
+    assert_eq!(states(&mut sim), [absent(4, 30), absent(4, 30), absent(4, 30), no_cache(4, 30)]);
     assert_eq!(holder.stats().hits + holder.stats().misses, 0);
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::extract::State;
@@ -46,10 +46,18 @@ pub(super) async fn trace(
         request.after = after.lanes.get(&peer).copied();
         async move { inspector.trace(&peer, &request).await }
     });
-    Ok(Json(document(namespace, answers.await, &after)))
+    let answers = answers.await;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Ok(Json(document(namespace, answers, &after, now.as_millis() as u64)))
 }
 
-fn document(namespace: String, answers: Answers, after: &TraceCursor) -> TraceDocument {
+fn document(
+    namespace: String,
+    answers: Answers,
+    after: &TraceCursor,
+    now_ms: u64,
+) -> TraceDocument {
+    let row = |record| record_row(record, now_ms);
     let unsupported = answers.iter().filter(|(_, lane)| Report::of(lane) == Report::Unsupported);
     let unsupported: BTreeSet<String> = unsupported.map(|(peer, _)| peer.clone()).collect();
     let (mut lanes, mut cursor) = (Vec::new(), TraceCursor::default());
@@ -67,9 +75,9 @@ fn document(namespace: String, answers: Answers, after: &TraceCursor) -> TraceDo
         let event = |event: TraceEvent| TraceEventRow {
             earlier: is_first,
             age_ms: lane.now_us.map(|now_us| now_us.saturating_sub(event.at_us) / 1_000),
-            ..event_row(event, &unsupported)
+            ..event_row(event, &unsupported, now_ms)
         };
-        let last = lane.last_invalidation.map(record_row);
+        let last = lane.last_invalidation.map(row);
         lanes.push(LaneRow {
             peer,
             report,
@@ -77,7 +85,7 @@ fn document(namespace: String, answers: Answers, after: &TraceCursor) -> TraceDo
             interrupted: lane.interrupted,
             lost: lane.lost,
             searching: lane.searching,
-            earlier: lane.earlier.into_iter().map(record_row).collect(),
+            earlier: lane.earlier.into_iter().map(row).collect(),
             events: lane.events.into_iter().map(event).collect(),
             copy: lane.copy.map(|copy| copy_row(copy, last)),
         });
@@ -88,11 +96,13 @@ fn document(namespace: String, answers: Answers, after: &TraceCursor) -> TraceDo
 
 fn copy_row(copy: TracedCopy, last_invalidation: Option<RecordRow>) -> CopyRow {
     let TracedCopy { state, age_ms, expires_in_ms, .. } = copy;
-    let held = match (age_ms.map(brief), expires_in_ms.map(brief)) {
-        (None, _) => String::new(),
-        (Some(age), Some(left)) => format!("for {age}, expires in {left}; "),
-        (Some(age), None) if state == "stale" => format!("loaded {age} ago; "),
-        (Some(age), None) => format!("for {age}, never expires; "),
+    let expiry = expires_in_ms.map(|left| format!("expires in {}", brief(left)));
+    let expiry = expiry.as_deref().unwrap_or("never expires");
+    let held = match (&*state, age_ms.map(brief)) {
+        ("stale", Some(age)) => format!("loaded {age} ago; "),
+        (_, Some(age)) => format!("for {age}, {expiry}; "),
+        ("replicated", None) => format!("{expiry}; "),
+        (_, None) => String::new(),
     };
     let text = match &last_invalidation {
         Some(last) => format!("{held}last invalidated {} by {}", ago(last.age_ms), last.text),
@@ -101,14 +111,14 @@ fn copy_row(copy: TracedCopy, last_invalidation: Option<RecordRow>) -> CopyRow {
     CopyRow { state, age_ms, expires_in_ms, last_invalidation, text }
 }
 
-fn event_row(event: TraceEvent, unsupported: &BTreeSet<String>) -> TraceEventRow {
+fn event_row(event: TraceEvent, unsupported: &BTreeSet<String>, now_ms: u64) -> TraceEventRow {
     // An older peer does not mark its repairs.
     let is_route_known = event.from.as_ref().is_none_or(|from| !unsupported.contains(from));
     let mut row = TraceEventRow {
         at_us: event.at_us,
         receivers: (event.event == "send").then_some(event.receivers),
         event: event.event,
-        record: event.record.map(record_row),
+        record: event.record.map(|record| record_row(record, now_ms)),
         route: event.route.filter(|_| is_route_known),
         from: event.from,
         to: event.to,
@@ -120,7 +130,7 @@ fn event_row(event: TraceEvent, unsupported: &BTreeSet<String>) -> TraceEventRow
     row
 }
 
-fn record_row(record: TracedRecord) -> RecordRow {
+fn record_row(record: TracedRecord, now_ms: u64) -> RecordRow {
     let TracedRecord { origin, boot, seq, kind, subject, reason, region, soft, possible, .. } =
         record;
     let (subject, subject_hex) = subject.map(params::text_or_hex).unwrap_or_default();
@@ -136,7 +146,7 @@ fn record_row(record: TracedRecord) -> RecordRow {
         region,
         soft,
         possible,
-        age_ms: record.age_ms,
+        age_ms: record.published_at_ms.map(|at| now_ms.saturating_sub(at)),
         text,
     };
     RecordRow { text: describe_record(&row, ""), ..row }
@@ -213,7 +223,7 @@ mod tests {
             ("old".to_owned(), Err(InspectError::Unsupported)),
         ];
         let after = json!({"lanes": {"c": {"filter": 9}, "left": {"filter": 2}}, "tags": [4]});
-        let document = document("users".to_owned(), answers, &from_value(after).unwrap());
+        let document = document("users".to_owned(), answers, &from_value(after).unwrap(), 0);
         let states = document.lanes.iter().map(|lane| (lane.report.label(), lane.full));
         let expected = [("ok", false), ("silent", false), ("ok", true), ("unsupported", false)];
         assert_eq!(states.collect::<Vec<_>>(), expected);

@@ -78,7 +78,7 @@ pub(crate) struct CopyRow {
     /// `cached`, `stale` (expired or softly invalidated, but still served), `replicated`, `loading`,
     /// `absent` or `no_cache` (the peer has no shared namespace of this name).
     pub(crate) state: String,
-    /// The time since the value's load or write began.
+    /// The time since the value's load or write began, if known.
     pub(crate) age_ms: Option<u64>,
     /// Null without a fresh value, or if it never expires.
     pub(crate) expires_in_ms: Option<u64>,
@@ -141,8 +141,8 @@ pub(crate) struct RecordRow {
     pub(crate) soft: bool,
     /// Whether the record only may cover the key, because the key's tags are unknown.
     pub(crate) possible: bool,
-    /// In `earlier` and `last_invalidation`, the time since the peer published or received it. Null
-    /// if the peer runs 0.1.2 or earlier.
+    /// The time since it was published, from the wall clocks of its origin and the agent. Null if
+    /// the peer runs 0.1.2 or earlier.
     pub(crate) age_ms: Option<u64>,
     /// The other fields in words, such as `a/7 tag "staff": reorganised`. Not escaped.
     pub(crate) text: String,

@@ -149,6 +149,26 @@ fn trace_shows_a_replicated_value_that_was_never_read() {
 }
 
 #[test]
+fn trace_gives_no_age_for_a_redis_key_whose_write_has_no_time() {
+    let address = weft_test_support::ports::reserve();
+    let agent = Agent::start(loopback_agent("a").with("--resp", address.to_string()));
+    let mut client = redis::Client::open(format!("redis://{address}")).unwrap();
+    wait_until("the key is written", TIMEOUT, || {
+        redis::cmd("SETEX").arg(("ann", 3_600, 1)).exec(&mut client).is_ok()
+    });
+    let (_, text, _) = weft_at(agent.http(), &["trace", "-n", "redis0", "--for", "0s", "ann"]);
+    let expected = "a replicated expires in #; last invalidated # ago by a/1 value";
+    assert_eq!(without_times(&text)[0], expected);
+}
+
+#[test]
+fn trace_warns_if_no_peer_has_the_cache() {
+    let agent = Agent::start(loopback_agent("a"));
+    let (code, _, warning) = weft_at(agent.http(), &["trace", "-n", "typo", "--for", "0s", "ann"]);
+    assert!(code == 0 && warning.contains("`weft caches` lists the names"), "{code}: {warning}");
+}
+
+#[test]
 fn second_trace_dates_the_events_of_the_first() {
     let agent = Agent::start(loopback_agent("a"));
     install(&agent, b"ann", 1);
