@@ -321,7 +321,8 @@ def test_agent_shares_keys_with_workers_and_shows_them(start, tmp_path, monkeypa
         eventually(lambda: process("user(0, 42) == user(0, 42)"))
         state, times = traced()
         assert state == "cached"
-        assert times.startswith("for ") and "; last invalidated " in times
+        assert times.startswith("for ")
+        assert "; last invalidated " in times
         eventually(lambda: name in command("top", "--once"))
         eventually(lambda: "users" in json.dumps(command("top", "--output", "json")))
 
