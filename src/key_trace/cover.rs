@@ -10,20 +10,10 @@ use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::event::TracedRecord;
-use super::filter::{Cover, Filter};
+use super::filter::{Cover, Covering, Filter};
 
 /// Keeps a response with a full buffer well below the size limit of an RPC.
 const SUBJECT_BYTES_MAX: usize = 256;
-
-/// A record that covers the key, or may do so.
-pub(crate) struct Covering {
-    pub(crate) record: TracedRecord,
-    /// Whether this peer is among the record's targets.
-    pub(crate) is_targeted: bool,
-    /// Whether this peer has published it.
-    pub(super) is_own: bool,
-    pub(super) cover: Cover,
-}
 
 impl Filter {
     /// Passes each record of `batch` that may cover the key to `visit`, in order.

@@ -6,7 +6,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use weft_cache::{BootTime, TAGS_MAX, is_lease};
 use weft_proto::id::{KeyHash, KeyHasher};
 
-use super::cover::Covering;
 use super::event::{TraceEvent, TraceLane, TracePosition, TraceRequest, TracedRecord};
 use crate::publish::Publisher;
 
@@ -35,6 +34,16 @@ impl Cover {
             Self::IfLeased => (!tags?.iter().any(|&tag| is_lease(tag))).then_some(false),
         }
     }
+}
+
+/// A record that covers the key, or may do so.
+pub(crate) struct Covering {
+    pub(crate) record: TracedRecord,
+    /// Whether this peer is among the record's targets.
+    pub(crate) is_targeted: bool,
+    /// Whether this peer has published it.
+    pub(super) is_own: bool,
+    pub(super) cover: Cover,
 }
 
 /// A traced key, shared by all of its readers.

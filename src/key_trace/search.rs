@@ -9,8 +9,7 @@ use weft_proto::clock::hlc::Hlc;
 use weft_proto::id::{Origin, Seq};
 use weft_proto::node::Node;
 
-use super::cover::Covering;
-use super::filter::Filter;
+use super::filter::{Covering, Filter};
 
 /// The records in a window. If each has its own batch, reading them takes about a millisecond.
 const WINDOW_RECORDS: u64 = 512;

@@ -71,7 +71,7 @@ impl Identifier {
         let run_id = ask.await.ok().flatten();
         let mut run_ids = self.run_ids();
         let known = run_ids.entry(address.clone()).or_default();
-        *known = run_id.or(known.take());
+        *known = run_id.or_else(|| known.take());
     }
 
     /// Returns the ID that a server draws at each start, or `None` if the user may not ask.

@@ -45,7 +45,9 @@ async fn check_layouts(database: &impl Sql, Types { id, value, codec, expires_at
     }
 
     database.run(&format!("CREATE TABLE released (id {id} PRIMARY KEY, {rest})")).await;
-    database.run("INSERT INTO released VALUES ('a', '1', 'raw', NULL)").await;
+    // SQLite would keep plain literals as text.
+    let row = if id == SQLITE.id { "x'61', x'31'" } else { "'a', '1'" };
+    database.run(&format!("INSERT INTO released VALUES ({row}, 'raw', NULL)")).await;
     let store = database.open("released").await.expect("the table has the released layout");
     assert_eq!(get(&store, "a").await.as_deref(), Some("1"));
     check_usable(store).await;
