@@ -134,7 +134,8 @@ leave_is_not_undone() {
 listeners_wait_for_their_addresses() {
   local address
   printf '%s\n' 'http = "10.0.0.11:7980"' 'resp = ["10.0.0.12:6380"]' 'bind = "10.0.0.13:7946"' \
-    'gateway = "10.0.0.14:7990"' 'link = ["us"]' 'region = "eu"' 'separate-regions = true' > "$config"
+    'gateway = "10.0.0.14:7990"' 'link = ["us"]' 'carry = ["users"]' 'region = "eu"' \
+    'separate-regions = true' > "$config"
   systemctl start --no-block weft
   # The start limit would have ended a loop by now.
   eventually past_the_start_limit
