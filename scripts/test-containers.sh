@@ -15,7 +15,7 @@
 #   docker       that image, on Docker
 #   podman       that image, on rootless Podman
 #   daemonset    daemonset.yaml on three nodes: upgrade, update, drain, taint, full, one, access, metrics
-#   sidecar      sidecar.yaml: upgrade, update, taint, drain, spread, one, metrics
+#   sidecar      sidecar.yaml: upgrade, update, taint, drain, spread, one, zero, metrics
 #   voters       voters.yaml: upgrade, update, drain, taint, one, access, metrics
 #
 # A step such as `sidecar:drain,one` runs only those scenarios of a manifest.

@@ -2,8 +2,8 @@
 # redis://127.0.0.1:6380, or http://127.0.0.1:7980 with `Authorization: Bearer TOKEN`. Other pods
 # can reach the mesh port with the key, and the admin interface and its metrics with the token.
 #
-# The agents hold the only copies of the data. One more runs in a pod of its own, so that the data
-# outlasts the replacement of a single replica, and that replica's successor finds a peer.
+# The agents hold the only copies of the data. Two more run in pods of their own, so that the
+# application can scale to one replica or none, and a new replica always finds the data.
 #
 # Replace `shop` and its image with your own. Create a Secret with the cluster key and the
 # bearer token:
@@ -200,7 +200,7 @@ spec:
   selector:
     app.kubernetes.io/name: shop-weft-standalone
 ---
-# The agent without an application. Keep its image and settings equal to the sidecar's.
+# Agents without an application. Keep their image and settings equal to the sidecar's.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -208,6 +208,8 @@ metadata:
   labels:
     app.kubernetes.io/name: shop-weft-standalone
 spec:
+  # With no sidecars, one keeps the data while the other is replaced.
+  replicas: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: shop-weft-standalone

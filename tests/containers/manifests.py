@@ -367,7 +367,7 @@ class Voters(Agents):
 
 
 class Sidecar(Manifest):
-    scenarios = ("upgrade", "update", "taint", "drain", "spread", "one", "metrics")
+    scenarios = ("upgrade", "update", "taint", "drain", "spread", "one", "zero", "metrics")
     files = ("sidecar.yaml",)
     namespace = "shop"
     workload = "deployment/shop"
@@ -411,6 +411,13 @@ class Sidecar(Manifest):
         self.check_served(1)
         self.drain_node(self.pods("shop")[0]["spec"]["nodeName"])
         self.check_served(1)
+
+    def zero(self) -> None:
+        """Drains the node of a standalone agent while no sidecar has a copy."""
+        self.undo.callback(self.scale, 3)
+        self.scale(0)
+        self.check_served(0)
+        self.drain_node(self.pods("shop-weft-standalone")[0]["spec"]["nodeName"])
 
 
 MANIFESTS: dict[str, type[Manifest]] = {

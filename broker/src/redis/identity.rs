@@ -13,7 +13,7 @@ use super::node::{self, Node};
 use super::target::{Address, Target, Topology};
 use crate::{BrokerError, ServerUrl};
 
-/// What a sink and its duplicates know about their servers. Clones share it.
+/// Identifies the servers of a sink and its duplicates. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Identifier {
     /// The last known run ID of each primary of a cluster, so that an outage is not a restart.

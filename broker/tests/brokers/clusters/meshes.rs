@@ -9,7 +9,7 @@ use super::{Cluster, Fault, faults, poll};
 use crate::redis::{PUBSUB_RULE, Peers, STREAMS_RULE, stream_key};
 use crate::suite::broker_status;
 
-/// What docs/guide/brokers.md adds to a rule for a Cluster.
+/// The additional permissions that docs/guide/brokers.md lists for a Cluster.
 const CLUSTER_RULE: &str = "+cluster|slots +cluster|info";
 
 faults!(nats: killed = Killed, frozen = Frozen);

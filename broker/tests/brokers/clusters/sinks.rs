@@ -39,7 +39,7 @@ impl Candidate {
         Self { runner: runner.start(&mesh).await.expect("valid settings"), mesh, cache }
     }
 
-    /// Runs `test` under writes. The sink must not give up a key or report a gap meanwhile.
+    /// Runs `test` under writes. The sink must not skip a key or report a gap.
     async fn survive(&self, writer: &Writer, test: impl Future<Output = ()>) {
         writer.during(std::slice::from_ref(&self.cache), test).await;
         poll("the sink is idle and healthy", async || {
