@@ -1,4 +1,4 @@
-//! The tags and key prefixes that mark internal entries of a replicated namespace or of metadata.
+//! The tags, key prefixes and reasons that mark internal entries, metadata and records.
 
 /// The metadata entry that names a peer's failure-detector profile. It is exempt from the limit.
 pub(crate) const DETECTOR_KEY: &str = "weft.detector";
@@ -20,6 +20,12 @@ pub(crate) const fn is_later_redis_tag(tag: &[u8]) -> bool {
     matches!(tag, [0, b'r', 2 | 3, ..])
 }
 
+// Receivers recognise these reasons by their texts (W-10), so they must not change.
+
+/// The reason of a record that cascades only because its write might still do so.
+pub(crate) const OPEN_WRITE_REASON: &str = "the writer left during a write";
+/// The reason of a flush that replaces lost records of another region.
+pub(crate) const REGION_FLUSH_REASON: &str = "records from a remote region are no longer available";
 /// The reason of the flush that starts an import from a region which has published nothing in the
-/// namespace. Peers recognise the flush by this text, so it must not change.
+/// namespace.
 pub(crate) const FIRST_LINK_REASON: &str = "a remote region was linked";

@@ -15,7 +15,7 @@ use crate::bugs::StalenessBug;
 use crate::log;
 use crate::ops::{AckError, Acked, Refusal};
 use crate::publish::{Call, CapacityWait, Outgoing, Portion, Publishing};
-use crate::registry::Invalidation;
+use crate::registry::Record;
 use crate::types::PublishError;
 
 /// Several retransmissions, but short enough to spend inside a transaction.
@@ -70,7 +70,9 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
     fn announcement(&self) -> Outgoing {
         let mut record = self.record();
         // This peer needs the repeat too, if the write hangs after its commit.
-        Invalidation::of_write(&record, |it| self.shared.repeat_later(false, it));
+        Record::with_queued(&record, |record| {
+            record.translate(&**self.shared, |it| _ = self.shared.repeat_later(false, it));
+        });
         Arc::make_mut(record.note.get_or_insert_default()).urgent = true;
         record
     }

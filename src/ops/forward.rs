@@ -5,13 +5,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use weft_cache::KeyRemoval;
 use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
-use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use crate::publish::{Call, CapacityWait, Outgoing, Portion, Publisher, Publishing};
-use crate::registry::{AnyCache, ChangeGuard, Invalidation, Registry};
+use crate::registry::{AnyCache, ChangeGuard, Record, Registry};
 use crate::types::PublishError;
 
 /// The pending call created by [`forward`].
@@ -76,30 +74,13 @@ impl Call for Forward<'_> {
 
 /// Applies a record to the local cache, as other peers will when they receive it.
 fn apply_locally(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
-    let Outgoing { kind, hash, text, note, others, .. } = record;
-    let soft = note.as_ref().is_some_and(|note| note.soft);
-    let other_region = note.as_ref().and_then(|note| Some(note.region.as_ref()?.as_str()));
-    match kind {
-        RecordKind::Key if others.is_empty() => {
-            cache.receive(&[hash.0], if soft { KeyRemoval::Soft } else { KeyRemoval::Separate });
+    let other_region = record.note.as_ref().and_then(|note| Some(note.region.as_ref()?.as_str()));
+    let text = record.text.as_deref().filter(|_| record.kind == RecordKind::Push);
+    match (record.kind, text.and_then(PushRecord::read)) {
+        (_, Some(push)) => Arc::clone(cache).push(record.hash, &push, other_region),
+        (RecordKind::Cascade | RecordKind::Value, _) => {
+            Record::with_queued(record, |record| record.apply(&**cache));
         }
-        RecordKind::Key => {
-            let others = others.iter().map(|(hash, _)| hash.0);
-            let hashes: Vec<u64> = std::iter::once(hash.0).chain(others).collect();
-            cache.receive(&hashes, if soft { KeyRemoval::Soft } else { KeyRemoval::Atomic });
-        }
-        RecordKind::Namespace => cache.apply_all(note.as_deref()),
-        RecordKind::Cascade => cache.apply_as(soft, Invalidation::Cascade(*hash)),
-        RecordKind::Value => {
-            let value = text.as_deref().and_then(ValueRecord::read);
-            let is_single_key = value.is_some_and(|value| value.change != ValueChange::Clear);
-            let keys = [hash.0];
-            cache.apply(if is_single_key { Invalidation::Keys(&keys) } else { Invalidation::ALL });
-        }
-        RecordKind::Push => match text.as_deref().and_then(PushRecord::read) {
-            Some(push) => Arc::clone(cache).push(*hash, &push, other_region),
-            None => cache.apply(Invalidation::ALL),
-        },
-        kind => cache.apply_text(soft, *kind, text.as_deref().unwrap_or_default()),
+        _ => Record::with_queued(record, |record| record.receive(&**cache)),
     }
 }

@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use weft_cache::KeyRemoval;
-use weft_proto::id::{KeyHash, KeyHasher};
+use weft_proto::event::Arrival;
+use weft_proto::id::KeyHasher;
+use weft_proto::node::Node;
 use weft_proto::wire::batch::{Records, Run};
 use weft_proto::wire::lease::LeaseRecord;
 use weft_proto::wire::note::Note;
 use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
-use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::{Driver, Event, Peer};
-use crate::bugs::Bug;
-use crate::registry::{AnyCache, Invalidation};
+use crate::bugs::{Bug, Bugs};
+use crate::registry::{AnyCache, Invalidation, Record, Registry};
 use crate::{log, trace};
 
 impl Peer {
@@ -25,8 +26,7 @@ impl Peer {
         }
     }
 
-    /// Applies all pending batches. Consecutive key invalidations in one namespace are combined
-    /// into a single call to its cache.
+    /// Applies all pending batches.
     pub(super) fn apply_now(&mut self, is_last_output: bool, driver: &mut impl Driver) {
         if self.arrivals.is_empty() {
             return;
@@ -38,126 +38,115 @@ impl Peer {
             // Times to live count from this reading. An earlier one would end them early.
             is_done = self.replicas.apply_remote(&self.node, &self.arrivals, driver.now());
         }
-        let (own_id, zone) = (self.node.origin().peer, &self.node.config().zone);
-        let Self { registry, hasher, hashes, text_pool, .. } = self;
-        let mut current: Option<(&str, Arc<dyn AnyCache>)> = None;
+        let Self { node, registry, hasher, hashes, text_pool, bugs, .. } = self;
+        let mut receiver = Receiver { node, registry, hasher, bugs: *bugs, current: None, hashes };
         for (index, arrival) in self.arrivals.iter().enumerate() {
-            if is_done.get(index) == Some(&true) {
-                continue;
+            if is_done.get(index) != Some(&true) {
+                arrival.body.for_each_run_in(text_pool, |run| receiver.handle_run(arrival, run));
             }
-            // A lease renewed before this peer joined may have expired since. Skip such renewals
-            // and wait for the next one.
-            let is_past = self.node.is_past(arrival.origin, arrival.first);
-            let is_stale_renewal = |text: &[u8]| is_past && LeaseRecord::only_keeps(text);
-            arrival.body.for_each_run_in(
-                text_pool,
-                |&Run { namespace, kind, ref records, ref note }| {
-                    if kind == RecordKind::Message {
-                        return;
-                    }
-                    let targets = note.as_ref().and_then(|note| note.targets.as_ref());
-                    let is_targeted = targets.is_none_or(|targets| targets.include(own_id, zone));
-                    // During a warm restart, the record may have targeted the previous process.
-                    if !is_targeted && !registry.resumption().is_pending() {
-                        return;
-                    }
-                    if let Some(reason) = note.as_ref().and_then(|note| note.reason.clone()) {
-                        let (origin, first, kind) = (arrival.origin, arrival.first.0, kind.label());
-                        let namespace = namespace.to_owned();
-                        log::debug!(%origin, first, namespace, kind, reason = &*reason, "invalidated");
-                    }
-                    if let Some(note) = note {
-                        trace::applied(note, arrival.origin, namespace, kind);
-                    }
-                    let has_targets = targets.is_some();
-                    let (soft, group) =
-                        note.as_ref().map_or((false, false), |note| (note.soft, note.group));
-                    if current.as_ref().is_none_or(|(name, _)| *name != namespace) {
-                        apply_pending_keys(current.take(), hashes);
-                        current = registry.cache_named(namespace).map(|cache| (namespace, cache));
-                    }
-                    let Some((_, cache)) = &current else {
-                        return registry.resumption().mark_missed(namespace);
-                    };
-                    if has_targets {
-                        cache.mark_local_invalidation();
-                    }
-                    if Bug::IgnoresBroad.is(self.bugs) && kind != RecordKind::Key {
-                        return;
-                    }
-                    if kind == RecordKind::Key && !soft && !group {
-                        return records.hashes_into(hasher, hashes);
-                    }
-                    match (kind, records) {
-                        (RecordKind::Value, Records::Texts(texts)) => {
-                            return invalidate_value_keys(&**cache, texts, hasher, hashes);
-                        }
-                        (RecordKind::Push, Records::Texts(texts)) => {
-                            return apply_pushes(cache, texts, note.as_ref(), hasher, hashes);
-                        }
-                        _ => {}
-                    }
-                    // Apply pending keys first. Otherwise a value derived from a key's old value, after
-                    // the invalidation below, would survive.
-                    cache.receive(hashes, KeyRemoval::Separate);
-                    hashes.clear();
-                    match (kind, records) {
-                        (RecordKind::Key, records) => {
-                            records.hashes_into(hasher, hashes);
-                            if soft {
-                                cache.receive(hashes, KeyRemoval::Soft);
-                            } else {
-                                cache.receive(hashes, KeyRemoval::Atomic);
-                            }
-                            hashes.clear();
-                        }
-                        (RecordKind::Cascade, records) => {
-                            records.hashes_into(hasher, hashes);
-                            cache.apply_cascades(hashes.drain(..).map(KeyHash), note.as_ref());
-                        }
-                        (RecordKind::Namespace, _) | (_, Records::Hashes(_)) => {
-                            cache.apply_all(note.as_ref());
-                        }
-                        (_, Records::Texts(texts)) => {
-                            let texts = texts.iter();
-                            let texts = texts.filter(|text| {
-                                kind != RecordKind::Lease || !is_stale_renewal(text)
-                            });
-                            texts.for_each(|text| cache.apply_text(soft, kind, text));
-                        }
-                    }
-                },
-            );
         }
-        apply_pending_keys(current.take(), hashes);
+        receiver.close();
         driver.on_event(&self.node, Event::Applied(&self.arrivals));
         self.overtakers.note_batches(&mut self.arrivals, is_last_output, &self.node);
     }
 }
 
-/// Applies the key hashes collected for one namespace to its cache, if there is one.
-fn apply_pending_keys(current: Option<(&str, Arc<dyn AnyCache>)>, hashes: &mut Vec<u64>) {
-    if let Some((_, cache)) = current {
-        cache.receive(hashes, KeyRemoval::Separate);
-    }
-    hashes.clear();
+/// Passes runs of records to their caches. Consecutive key invalidations in one namespace are
+/// combined into a single call.
+struct Receiver<'a> {
+    node: &'a Node,
+    registry: &'a Registry,
+    hasher: &'a KeyHasher,
+    bugs: Bugs,
+    /// The namespace of the last run, if it has a cache.
+    current: Option<(&'a str, Arc<dyn AnyCache>)>,
+    /// The keys that the current cache has yet to invalidate.
+    hashes: &'a mut Vec<u64>,
 }
 
-/// Invalidates the keys that replicated value records change.
-fn invalidate_value_keys(
-    cache: &dyn AnyCache,
-    texts: &[Vec<u8>],
-    hasher: &KeyHasher,
-    hashes: &mut Vec<u64>,
-) {
-    for text in texts {
-        match ValueRecord::read(text) {
-            Some(value) if value.change != ValueChange::Clear => {
-                hashes.push(hasher.hash(value.key).0);
-            }
-            _ => cache.apply(Invalidation::ALL),
+impl<'a> Receiver<'a> {
+    #[inline]
+    fn handle_run(&mut self, arrival: &Arrival, run: &Run<'a>) {
+        let &Run { namespace, kind, ref records, ref note } = run;
+        if kind == RecordKind::Message || note.as_ref().is_some_and(|it| !self.is_targeted(it)) {
+            return;
+        }
+        if let Some(note) = note {
+            report(arrival, run, note);
+        }
+        if self.current.as_ref().is_none_or(|(name, _)| *name != namespace) {
+            self.close();
+            self.current = self.registry.cache_named(namespace).map(|cache| (namespace, cache));
+        }
+        let Some((_, cache)) = &self.current else {
+            return self.registry.resumption().mark_missed(namespace);
+        };
+        if note.as_ref().is_some_and(|it| it.targets.is_some()) {
+            cache.mark_local_invalidation();
+        }
+        if kind == RecordKind::Key && note.as_ref().is_none_or(|it| !it.soft && !it.group) {
+            records.hashes_into(self.hasher, self.hashes);
+        } else if kind == RecordKind::Key || !Bug::IgnoresBroad.is(self.bugs) {
+            self.apply_other(arrival, run);
         }
     }
+
+    /// During a warm restart, any record may have targeted the previous process.
+    fn is_targeted(&self, note: &Note) -> bool {
+        let (id, zone) = (self.node.origin().peer, &self.node.config().zone);
+        note.targets.as_ref().is_none_or(|targets| targets.include(id, zone))
+            || self.registry.resumption().is_pending()
+    }
+
+    /// Applies a run other than one of plain keys to the current cache.
+    fn apply_other(&mut self, arrival: &Arrival, run: &Run<'_>) {
+        let Self { node, hasher, current: Some((_, cache)), hashes, .. } = self else { return };
+        if let (RecordKind::Value, Records::Texts(texts)) = (run.kind, &run.records) {
+            for text in texts {
+                Record::of_text(run.kind, text, None).translate(&**cache, |it| match it {
+                    Invalidation::Keys(keys) => hashes.extend(keys),
+                    _ => cache.apply(it),
+                });
+            }
+            return;
+        }
+        // Apply pending keys first. Otherwise a value derived from a key's old value would survive
+        // the invalidation below, and a pushed value would be removed.
+        cache.receive(hashes, KeyRemoval::Separate);
+        hashes.clear();
+        if let (RecordKind::Push, Records::Texts(texts)) = (run.kind, &run.records) {
+            return apply_pushes(cache, texts, run.note.as_ref(), hasher);
+        }
+        Record::for_each_in(run, hasher, hashes, |record| {
+            // A lease renewed before this peer joined may have expired since. Skip such renewals
+            // and wait for the next one.
+            let is_stale_renewal = record.kind == RecordKind::Lease
+                && LeaseRecord::only_keeps(record.text)
+                && node.is_past(arrival.origin, arrival.first);
+            if !is_stale_renewal {
+                record.receive(&**cache);
+            }
+        });
+    }
+
+    /// Applies the pending keys to the current cache, and releases it.
+    #[inline]
+    fn close(&mut self) {
+        if let Some((_, cache)) = self.current.take() {
+            cache.receive(self.hashes, KeyRemoval::Separate);
+        }
+        self.hashes.clear();
+    }
+}
+
+/// Logs the reason of a run, and continues its trace.
+fn report(arrival: &Arrival, run: &Run<'_>, note: &Note) {
+    if let Some(reason) = note.reason.clone() {
+        let (origin, first, kind) = (arrival.origin, arrival.first.0, run.kind.label());
+        let namespace = run.namespace.to_owned();
+        log::debug!(%origin, first, namespace, kind, reason = &*reason, "invalidated");
+    }
+    trace::applied(note, arrival.origin, run.namespace, run.kind);
 }
 
 /// Passes pushed values to the cache, which invalidates or replaces their keys.
@@ -166,11 +155,7 @@ fn apply_pushes(
     texts: &[Vec<u8>],
     note: Option<&Note>,
     hasher: &KeyHasher,
-    hashes: &mut Vec<u64>,
 ) {
-    // Apply pending keys first, because a key invalidated earlier may have been written again.
-    cache.receive(hashes, KeyRemoval::Separate);
-    hashes.clear();
     // If a key changed several times, push only its newest value, while the cache still has an
     // older one to replace.
     let mut newest: BTreeMap<&[u8], PushRecord<'_>> = BTreeMap::new();

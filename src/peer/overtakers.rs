@@ -9,16 +9,14 @@
 use std::collections::BTreeMap;
 
 use weft_proto::event::{Arrival, Flush, FlushReason};
-use weft_proto::id::{KeyHash, KeyHasher, Origin, Seq};
+use weft_proto::id::{KeyHasher, Origin, Seq};
 use weft_proto::limits::QUEUE_KEPT;
 use weft_proto::node::Node;
 use weft_proto::shards::{ShardSet, Touched};
-use weft_proto::wire::batch::{Records, Run};
-use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 
 use crate::bugs::{StalenessBug, limited};
-use crate::registry::{AnyCache, Invalidation, Registry};
+use crate::registry::{Record, Registry};
 
 /// The memory for batches behind gaps: two million hashed keys. Beyond it, a stream's batches are
 /// replaced by a flush of their namespaces.
@@ -188,32 +186,7 @@ fn repeat_batch(batch: &Arrival, node: &Node, registry: &Registry, hasher: &KeyH
             && let Some(cache) = registry.cache_named(run.namespace)
         {
             let _frozen = cache.freeze();
-            repeat_run(&*cache, &run, hasher);
+            Record::for_each_in(&run, hasher, &mut Vec::new(), |record| record.apply(&*cache));
         }
     });
-}
-
-fn repeat_run(cache: &dyn AnyCache, run: &Run<'_>, hasher: &KeyHasher) {
-    let (soft, is_group) = run.note.as_ref().map_or((false, false), |it| (it.soft, it.group));
-    let apply = |invalidation: Invalidation<'_>| cache.apply_as(soft, invalidation);
-    match (run.kind, &run.records) {
-        (RecordKind::Key, records) => {
-            let mut keys = Vec::new();
-            records.hashes_into(hasher, &mut keys);
-            apply(if is_group { Invalidation::Group(&keys) } else { Invalidation::Keys(&keys) });
-        }
-        (RecordKind::Cascade, records) => {
-            records.for_each_hash(hasher, |hash| apply(Invalidation::Cascade(hash)));
-        }
-        (RecordKind::Push, Records::Texts(texts)) => {
-            for push in texts.iter().filter_map(|text| PushRecord::read(text)) {
-                let KeyHash(hash) = hasher.hash(push.key);
-                apply(Invalidation::Keys(&[hash]));
-            }
-        }
-        (kind, Records::Texts(texts)) => {
-            texts.iter().for_each(|text| cache.apply_text(soft, kind, text));
-        }
-        (_, Records::Hashes(_)) => apply(Invalidation::ALL),
-    }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::wire::record::RecordKind;
 
 use super::routes::Path;
-use crate::registry::REGION_FLUSH_REASON;
+use crate::reserved::REGION_FLUSH_REASON;
 use crate::watch::AppliedRun;
 
 /// Returns the regions that do not get this region's records through `neighbour`.

@@ -28,9 +28,9 @@ use super::{CarriedNamespaces, is_invalidation};
 use crate::bugs::{Bug, Bugs};
 use crate::ops::forward;
 use crate::publish::{Outgoing, Publisher};
-use crate::registry::{REGION_FLUSH_REASON, Registry};
+use crate::registry::Registry;
 use crate::replicated::{ReplicaTable, ReplicatedError, Residency, is_up_to_date};
-use crate::reserved::FIRST_LINK_REASON;
+use crate::reserved::{FIRST_LINK_REASON, REGION_FLUSH_REASON};
 use crate::rpc::has_reached;
 use crate::types::{ConsistencyToken, PublishError};
 

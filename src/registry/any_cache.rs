@@ -4,17 +4,13 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cache::{CacheStats, Frozen, KeyRemoval, LeaseRefused, Pattern};
+use weft_cache::{CacheStats, Frozen, KeyRemoval, LeaseRefused};
 use weft_proto::id::KeyHash;
-use weft_proto::wire::lease::LeaseRecord;
-use weft_proto::wire::note::Note;
 use weft_proto::wire::push::PushRecord;
-use weft_proto::wire::record::RecordKind;
 
 use super::auditable::Auditable;
-use super::{Invalidation, OPEN_WRITE_REASON, OpenWrites, REGION_FLUSH_REASON, Repeats};
+use super::{Invalidation, OpenWrites, Repeats};
 use crate::key_trace::TracedCopy;
-use crate::reserved::FIRST_LINK_REASON;
 use crate::types::Figure;
 
 /// A cache with its value type erased.
@@ -82,27 +78,6 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
 }
 
 impl dyn AnyCache {
-    /// Applies a record that invalidates the whole namespace.
-    pub(crate) fn apply_all(&self, note: Option<&Note>) {
-        // A gateway's flush stands for lost records, which may have revoked leases.
-        if note.is_some_and(|it| {
-            it.region.is_some()
-                && matches!(it.reason.as_deref(), Some(REGION_FLUSH_REASON | FIRST_LINK_REASON))
-        }) {
-            self.end_leases();
-        }
-        self.apply_as(note.is_some_and(|note| note.soft), Invalidation::ALL);
-    }
-
-    /// Applies another peer's cascades.
-    pub(crate) fn apply_cascades(&self, keys: impl Iterator<Item = KeyHash>, note: Option<&Note>) {
-        if note.and_then(|it| it.reason.as_deref()) != Some(OPEN_WRITE_REASON) {
-            self.note_cascade();
-        }
-        let soft = note.is_some_and(|it| it.soft);
-        keys.for_each(|hash| self.apply_as(soft, Invalidation::Cascade(hash)));
-    }
-
     /// Applies an invalidation, soft or hard.
     pub(crate) fn apply_as(&self, soft: bool, invalidation: Invalidation<'_>) {
         if soft {
@@ -110,38 +85,6 @@ impl dyn AnyCache {
         } else {
             self.apply(invalidation);
         }
-    }
-
-    /// Applies a record that selects entries by a text instead of a key hash. Invalidates the whole
-    /// cache if the text cannot be parsed.
-    pub(crate) fn apply_text(&self, soft: bool, kind: RecordKind, text: &[u8]) {
-        let invalidation = match kind {
-            RecordKind::Tag => Invalidation::Tag(text),
-            RecordKind::Prefix => Invalidation::Prefix(text),
-            RecordKind::Pattern => match Pattern::new(text) {
-                Ok(pattern) => return self.apply_as(soft, Invalidation::Pattern(&pattern)),
-                Err(_) => Invalidation::ALL,
-            },
-            RecordKind::Message => return,
-            RecordKind::Lease => match LeaseRecord::read(text) {
-                Some(LeaseRecord { lifetime_ms: 0, name }) => Invalidation::Lease(name),
-                Some(LeaseRecord { lifetime_ms, name }) => {
-                    // If the lease table is full, the cache counts the refusal and does not store
-                    // entries attached to the lease.
-                    let lifetime = Duration::from_millis(lifetime_ms.into());
-                    let _ = self.keep_lease(name, Some(lifetime));
-                    return;
-                }
-                None => Invalidation::ALL,
-            },
-            // Callers apply key and value records by hash, so only a full flush is safe here.
-            RecordKind::Key
-            | RecordKind::Cascade
-            | RecordKind::Namespace
-            | RecordKind::Value
-            | RecordKind::Push => Invalidation::ALL,
-        };
-        self.apply_as(soft, invalidation);
     }
 }
 

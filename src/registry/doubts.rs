@@ -9,10 +9,9 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use weft_proto::wire::note::Priority;
-use weft_proto::wire::record::RecordKind;
 
 use super::doubt_schedule::{Schedule, widened};
-use super::{AnyCache, ChangeGuard, Entry, Invalidation, Registry};
+use super::{AnyCache, ChangeGuard, Entry, Record, Registry};
 use crate::bugs::StalenessBug;
 use crate::publish::{Outgoing, Publisher};
 use crate::types::PublishError;
@@ -45,17 +44,10 @@ impl Doubts {
 pub(crate) struct Held(Option<u64>);
 
 fn apply(cache: &dyn AnyCache, record: &Outgoing) {
-    let note = record.note.as_deref();
-    if note.is_some_and(|it| it.targets.is_some()) {
+    if record.note.as_ref().is_some_and(|it| it.targets.is_some()) {
         cache.mark_local_invalidation();
     }
-    let soft = note.is_some_and(|it| it.soft);
-    match record.kind {
-        RecordKind::Key | RecordKind::Cascade => {
-            Invalidation::of_write(record, |it| cache.apply_as(soft, it));
-        }
-        kind => cache.apply_text(soft, kind, record.text.as_deref().unwrap_or_default()),
-    }
+    Record::with_queued(record, |record| record.apply(cache));
 }
 
 impl Registry {

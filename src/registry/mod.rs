@@ -23,6 +23,7 @@ mod key_requests;
 mod key_traces;
 mod namespace;
 mod open_writes;
+mod record;
 mod repeat_timer;
 mod repeats;
 mod resumption;
@@ -60,7 +61,8 @@ pub(crate) use self::invalidation::Invalidation;
 pub use self::key_requests::KeyRequest;
 pub(crate) use self::key_requests::{KeyRequestExchange, KeyRequests};
 pub(crate) use self::namespace::NamespaceRef;
-pub(crate) use self::open_writes::{Listed, OPEN_WRITE_REASON, OpenWrites};
+pub(crate) use self::open_writes::{Listed, OpenWrites};
+pub(crate) use self::record::Record;
 pub(crate) use self::repeats::{Repeats, SLOT as REPEAT_SLOT};
 pub(crate) use self::resumption::{Resumption, State};
 use self::timers::Timers;
@@ -74,9 +76,6 @@ use crate::rpc::Handlers;
 use crate::runtime::Runtime;
 use crate::types::{CacheError, Figure, MeshTiers, NAMESPACES_MAX, NamespaceError, Scopes};
 
-/// The reason of a flush that replaces lost records of another region. Peers recognise the flush by
-/// this text, so it must not change.
-pub(crate) const REGION_FLUSH_REASON: &str = "records from a remote region are no longer available";
 /// A housekeeping delay beyond this suggests that the thread has exited.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Delays beyond this raise a warning. The background threads' own work is always much shorter.

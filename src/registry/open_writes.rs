@@ -14,11 +14,9 @@ use weft_proto::wire::record::RecordKind;
 
 use super::Registry;
 use crate::publish::Outgoing;
+use crate::reserved::OPEN_WRITE_REASON;
 use crate::runtime::current_task;
 
-/// The reason of a record that cascades only because its write might still do so. Peers
-/// recognise it by this text, and do not conclude that the application uses dependencies.
-pub(crate) const OPEN_WRITE_REASON: &str = "the writer left during a write";
 /// Enough for about a thousand concurrent writes to one cache, in 32 KiB.
 const CELLS: usize = 2_048;
 /// The cells that a write tries, which bounds its cost in a full table.

@@ -20,17 +20,7 @@ impl Pair {
         let delivered = self.local.published().into_iter().map(|outgoing| {
             let record = outgoing.record();
             let cache = self.remote.registry.cache_named("users").unwrap();
-            let soft = record.note.is_some_and(|note| note.soft);
-            let invalidation = match (record.kind, record.text) {
-                (_, Some(text)) => {
-                    cache.apply_text(soft, record.kind, text);
-                    None
-                }
-                (RecordKind::Key, None) => Some(Invalidation::Keys(&[record.hash.0])),
-                (RecordKind::Cascade, None) => Some(Invalidation::Cascade(record.hash)),
-                (_, None) => Some(Invalidation::ALL),
-            };
-            invalidation.into_iter().for_each(|invalidation| cache.apply_as(soft, invalidation));
+            Record::with_queued(&outgoing, |record| record.receive(&*cache));
             let reason = record.note.and_then(|note| note.reason.as_deref().map(str::to_owned));
             (record.kind, record.text.map(text), reason)
         });
@@ -220,6 +210,7 @@ fn invalid_lease_is_rejected_and_malformed_lease_record_flushes() {
     assert_eq!(users.lease("").revoke().try_now(), Err(error));
     assert_eq!(fixture.published(), []);
     fill(&users);
-    fixture.registry.cache_named("users").unwrap().apply_text(false, RecordKind::Lease, b"soon a");
+    let cache = fixture.registry.cache_named("users").unwrap();
+    Record::of_text(RecordKind::Lease, b"soon a", None).receive(&*cache);
     assert_eq!(cached_keys(&users), [""; 0]);
 }

@@ -14,7 +14,7 @@ use weft_proto::wire::record::RecordKind;
 
 use crate::ops::{NamespaceOrCache, Target};
 use crate::publish::{Outgoing, PublishQueue, Publisher};
-use crate::registry::{AnyCache, Invalidation, Registry};
+use crate::registry::{AnyCache, Invalidation, Record, Registry};
 use crate::*;
 
 mod adaptive_ttl;

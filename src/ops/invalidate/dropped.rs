@@ -11,6 +11,7 @@ use super::Invalidate;
 use super::request::{Request, Target};
 use crate::ops::refusal::Refusal;
 use crate::publish::Portion;
+use crate::registry::Invalidation;
 use crate::types::PublishError;
 
 impl Drop for Request<'_> {
@@ -97,7 +98,7 @@ impl Target<'_> {
     pub(crate) fn flush_for_dropped(self) -> Result<(), PublishError> {
         let flushed = self.with_namespace(|space, cache| {
             if let Some(cache) = cache {
-                cache.apply_text(false, RecordKind::Namespace, &[]);
+                cache.apply(Invalidation::ALL);
             }
             self.publisher.push_flush(space.broad_record(RecordKind::Namespace, None))
         });

@@ -17,9 +17,8 @@ use weft_proto::wire::record::RecordKind;
 
 use crate::ops::refusal::Refusal;
 use crate::publish::{Outgoing, Portion, Publisher, Slots};
-use crate::registry::{
-    AnyCache, ChangeGuard, Held, Invalidation, NamespaceRef, OPEN_WRITE_REASON, Registry,
-};
+use crate::registry::{AnyCache, ChangeGuard, Held, Invalidation, NamespaceRef, Record, Registry};
+use crate::reserved::OPEN_WRITE_REASON;
 use crate::trace::{self, Span};
 use crate::types::{PublishError, check_key, check_reason, check_tag};
 
@@ -153,7 +152,7 @@ impl<'a> Request<'a> {
                 }
                 (Some(cache), Selector::Broad(kind, text)) => {
                     let text = text.as_deref().unwrap_or_default();
-                    cache.apply_text(options.is_soft(), *kind, text);
+                    Record::of_text(*kind, text, options.note.as_deref()).apply(cache);
                 }
             }
             cache.into_iter().for_each(AnyCache::void_snapshots);
@@ -411,7 +410,8 @@ impl Target<'_> {
         self.with_namespace(|namespace, cache| {
             let slots = self.reserve(1, options)?;
             if let Some(cache) = cache {
-                cache.apply_text(options.is_soft(), kind, text.unwrap_or_default());
+                Record::of_text(kind, text.unwrap_or_default(), options.note.as_deref())
+                    .apply(cache);
             }
             if let Some(mut slots) = slots {
                 let record = namespace.broad_record(kind, text);
