@@ -28,6 +28,7 @@ mod invalidations;
 mod loads;
 mod policies;
 mod pushes;
+mod reasons;
 mod states;
 mod tiers;
 mod writes;
