@@ -118,11 +118,14 @@ mod rpc;
 mod run;
 pub mod runtime;
 mod seeds;
+mod service_api;
+mod services;
 #[doc(hidden)]
 pub mod setting;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod snapshot;
+mod sources;
 mod station;
 pub mod status;
 #[cfg(feature = "strong")]

@@ -23,7 +23,9 @@ pub use weft_proto::time::Times;
 pub use crate::finding::code;
 pub use crate::region_traffic::RegionTraffic;
 #[doc(hidden)]
-pub use crate::station::sources;
+pub mod sources {
+    pub use crate::sources::*;
+}
 pub use crate::types::Figure;
 pub use crate::view::{
     BrokerStatus, Family, Finding, Flushes, Health, HealthRules, HorizonStatus, InvalidHealthRules,

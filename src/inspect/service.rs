@@ -15,7 +15,6 @@ use super::source::Source;
 use super::{audit, canary, links, summary};
 use crate::key_trace::{TraceLane, TraceRequest};
 use crate::registry::Registry;
-use crate::replicated::AuditedReplica;
 use crate::rpc::{DECLINED, RpcRequest};
 use crate::runtime::{Runtime, TaskSet};
 
@@ -38,7 +37,7 @@ fn trace(source: &Source, request: &TraceRequest) -> TraceLane {
     let (TraceRequest { namespace, key, .. }, registry) = (request, &source.registry);
     let mut lane = registry.trace_key(request, source.publisher.hasher());
     // The cache of a replica has only the values that have been read.
-    let replica = AuditedReplica::all(&source.replicas).find(|it| it.name() == namespace);
+    let replica = source.services.audited_replicas().find(|it| it.name() == namespace);
     if let Some((replica, cache)) = replica.zip(registry.cache_named(namespace)) {
         let (now, wall) = (registry.time().now().as_nanos(), source.runtime().wall());
         lane.copy = Some(replica.copy_of((cache.key_hash(key), key), now, wall));

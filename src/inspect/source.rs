@@ -14,8 +14,8 @@ use crate::finding::code;
 use crate::log;
 use crate::publish::Publisher;
 use crate::registry::Registry;
-use crate::replicated::ReplicaTable;
 use crate::runtime::Runtime;
+use crate::services::ServiceTables;
 use crate::station::{Shared, loop_failed};
 use crate::view::{Finding, HealthRules, HorizonStatus, OperationStats, Severity, View};
 
@@ -27,7 +27,7 @@ pub(crate) struct Source {
     /// The name that the peer was started with.
     pub(super) name: String,
     pub(super) registry: Arc<Registry>,
-    pub(super) replicas: Arc<ReplicaTable>,
+    pub(crate) services: ServiceTables,
     pub(crate) publisher: Publisher,
     /// `None` in a standalone mesh.
     pub(super) shared: Option<Arc<Shared>>,
@@ -50,15 +50,17 @@ impl Source {
     pub(crate) fn new(
         name: String,
         settings_warning: Option<String>,
-        replicas: Arc<ReplicaTable>,
+        registry: Arc<Registry>,
         publisher: Publisher,
         shared: Option<Arc<Shared>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             name,
-            registry: Arc::clone(replicas.registry()),
-            started_at: replicas.registry().runtime.now(),
-            replicas,
+            started_at: registry.runtime.now(),
+            services: shared
+                .as_ref()
+                .map_or_else(|| ServiceTables::new(&registry), |it| it.services.clone()),
+            registry,
             publisher,
             shared,
             settings_warning,
@@ -111,7 +113,7 @@ impl Source {
             findings.extend(self.registry.refusals.findings(now));
             let passing = self.passing_refusals();
             findings.extend(self.recorder().lasting(passing));
-            findings.extend(self.replicas.findings());
+            findings.extend(self.services.findings());
         }
         // The event loop reports a clock that is far ahead from the peer's writes.
         if let Some(skew) = self.clock_skew.load().as_deref()
@@ -136,7 +138,7 @@ impl Source {
             let remedy = "restore the peers that do not answer, or use shorter timeouts";
             Finding::new(code::ACKS_EXHAUSTED, Severity::Warning, message, remedy)
         });
-        [writes, acks, self.replicas.copying()].into_iter().flatten().collect()
+        [writes, acks, self.services.passing_refusal()].into_iter().flatten().collect()
     }
 
     /// Locks the statistics of waits for other regions.

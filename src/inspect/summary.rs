@@ -136,10 +136,10 @@ fn caches(source: &Source, stats: &[(String, CacheStats)]) -> Vec<CacheSummary> 
         caches.insert(namespace.clone(), cache);
     }
     // A replica has a cache of decoded values under the same name.
-    for (namespace, state) in source.replicas.states() {
-        let cache = caches.entry(namespace).or_default();
-        (cache.replicated, cache.entries, cache.capacity) = (true, state.entries as u64, 0);
-        (cache.bytes, cache.bytes_limit) = (state.bytes as u64, state.limit as u64);
+    for replica in source.services.replicated_metrics() {
+        let cache = caches.entry(replica.namespace).or_default();
+        (cache.replicated, cache.entries, cache.capacity) = (true, replica.entries, 0);
+        (cache.bytes, cache.bytes_limit) = (replica.bytes, replica.limit);
     }
     let caches = caches.into_iter().filter(|(namespace, _)| !is_internal(namespace));
     caches.take(CACHES_MAX).map(|(namespace, cache)| CacheSummary { namespace, ..cache }).collect()

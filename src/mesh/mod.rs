@@ -19,15 +19,14 @@ mod keys;
 mod plan;
 mod profile;
 mod readiness;
-#[cfg(feature = "strong")]
-mod strong;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "strong")]
+mod voter;
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, OnceLock};
-use std::task::Waker;
 use std::time::Duration;
 
 use weft_cache::sync::woken;
@@ -49,7 +48,6 @@ pub use self::readiness::Gate;
 use self::readiness::Readiness;
 use crate::cache::{Cache, CacheBuilder};
 pub use crate::directory::InvalidFact;
-use crate::extension::{Extension, ExtensionError};
 use crate::inspect::{Inspector, Service, Source};
 use crate::log;
 use crate::mailbox::AckEvents;
@@ -60,21 +58,17 @@ use crate::ops::{
 };
 use crate::publish::{FeedQueue, Membership, Publisher};
 use crate::registry::{KeyRequest, Registry};
-use crate::replicated::{
-    Checkpoint, ReplicaTable, ReplicatedBuilder, ReplicatedError, ReplicatedState,
-};
 pub use crate::run::{Multicast, StartError};
 use crate::runtime::Runtime;
 pub use crate::seeds::{InvalidSeed, SeedSpec};
-use crate::station::{Capacities, Feed, Running};
+use crate::services::ServiceTables;
 #[cfg(feature = "strong")]
-use crate::strong::{Host, Network};
+use crate::services::StrongHost;
+use crate::station::{Capacities, Feed, Running};
 pub use crate::types::FailureDetector;
-use crate::types::{Behind, CacheError, Codec, ConsistencyToken, PublishError, Scope};
+use crate::types::{Behind, CacheError, ConsistencyToken, PublishError, Scope};
 pub use crate::view::HorizonPolicy;
-use crate::view::{
-    Finding, HorizonStatus, Member, Metrics, OperationStats, ReplicatedMetrics, Status, View,
-};
+use crate::view::{Finding, HorizonStatus, Member, Metrics, OperationStats, Status, View};
 use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
 
 /// A handle to this process's membership in a mesh.
@@ -127,7 +121,6 @@ struct Inner {
     cluster: ClusterName,
     hasher: KeyHasher,
     registry: Arc<Registry>,
-    replicas: Arc<ReplicaTable>,
     publisher: Publisher,
     /// `None` in a standalone mesh.
     running: Option<Arc<Running>>,
@@ -139,7 +132,7 @@ struct Inner {
     readiness: Arc<Readiness>,
     _readiness_annotation: crate::inspect::Annotation,
     #[cfg(feature = "strong")]
-    strong: Host,
+    strong: StrongHost,
     /// Adds the state of this peer's voter to its summary.
     #[cfg(feature = "strong")]
     voter_annotation: OnceLock<crate::inspect::Annotation>,
@@ -213,7 +206,7 @@ impl Mesh {
 
     fn from_parts(
         running: Option<Running>,
-        replicas: Arc<ReplicaTable>,
+        registry: Arc<Registry>,
         cluster: ClusterName,
         profile: Profile,
         readiness: Readiness,
@@ -227,28 +220,24 @@ impl Mesh {
             Some(queue) => Publisher::new(Some(queue), hasher.clone()),
             None => Publisher::standalone(Arc::clone(&feed_queue), hasher.clone()),
         };
-        #[cfg(feature = "strong")]
-        let network = running.as_ref().map(|running| Network {
-            extensions: Arc::clone(&running.shared.extensions),
-            publisher: publisher.clone(),
-            membership: Arc::<Running>::clone(running),
-        });
         let shared = running.as_ref().map(|running| Arc::clone(&running.shared));
         let (name, warning) = (profile.name.clone(), profile.warning.clone());
-        let source = Source::new(name, warning, Arc::clone(&replicas), publisher, shared);
-        let publisher = source.publisher.clone().with_membership(membership);
+        let source = Source::new(name, warning, Arc::clone(&registry), publisher, shared);
         let readiness = Arc::new(readiness);
         let inner = Inner {
             _readiness_annotation: Arc::clone(&readiness).annotate(&source),
             #[cfg(feature = "strong")]
-            strong: Host::new(profile.name.clone(), Arc::clone(replicas.registry()), network),
+            strong: source.services.strong_host(
+                profile.name.clone(),
+                &source.publisher,
+                membership.clone(),
+            ),
             #[cfg(feature = "strong")]
             voter_annotation: OnceLock::new(),
             cluster,
             hasher,
-            registry: Arc::clone(replicas.registry()),
-            replicas,
-            publisher,
+            registry,
+            publisher: source.publisher.clone().with_membership(membership),
             running,
             feed: OnceLock::new(),
             feed_queue,
@@ -283,61 +272,6 @@ impl Mesh {
     {
         let Inner { registry, publisher, .. } = &*self.inner;
         CacheBuilder::new(namespace, Arc::clone(registry), publisher.clone())
-    }
-
-    /// Returns a builder for a [replicated](crate::Replicated) namespace.
-    ///
-    /// Every peer that opens the namespace keeps a full in-memory replica, and there is no backing
-    /// store. All peers must use the same `codec`.
-    pub fn replicated<V>(&self, namespace: &str, codec: impl Codec<V>) -> ReplicatedBuilder<V>
-    where
-        V: Clone + Send + Sync + 'static,
-    {
-        let Inner { replicas, publisher, profile, .. } = &*self.inner;
-        ReplicatedBuilder::new(namespace, Arc::new(codec), Arc::clone(replicas), publisher.clone())
-            .written_in(profile.region.as_str())
-    }
-
-    /// Captures the values of open replicated namespaces at one moment, to save them in snapshot
-    /// files while writes continue. Returns one result for each name, in order.
-    ///
-    /// The moment is between this peer's batches, and between the groups of any extension. If a
-    /// replica is recovering missed writes, the call waits for up to 30 seconds, and then logs a
-    /// warning and captures the values as they are. It also works after [`leave`](Self::leave).
-    ///
-    /// ```no_run
-    /// # async fn example(mesh: weft::Mesh) -> Result<(), Box<dyn std::error::Error>> {
-    /// let carts = mesh.checkpoint(&["carts"]).await.remove(0)?;
-    /// tokio::task::spawn_blocking(move || carts.write_to("/var/lib/shop/carts")).await??;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// - [`ReplicatedError::Unavailable`] if the namespace is not open and synchronised, or its
-    ///   previous checkpoint still exists.
-    /// - [`ReplicatedError::Over`] if the mesh has failed, or stopped in the middle of a batch.
-    pub async fn checkpoint(
-        &self,
-        namespaces: &[&str],
-    ) -> Vec<Result<Checkpoint, ReplicatedError>> {
-        Checkpoint::request(&self.inner.replicas, &self.inner.publisher, namespaces).await
-    }
-
-    /// Opens an [extension](crate::extension), which connects to those of the same name on other
-    /// peers.
-    ///
-    /// The event loop calls `waker` when [`Extension::poll`] has something new, so the waker must
-    /// not block.
-    ///
-    /// # Errors
-    ///
-    /// Returns an [`ExtensionError`] if the mesh is standalone or has stopped, or if the name is
-    /// invalid or in use.
-    pub fn extension(&self, name: &str, waker: Waker) -> Result<Extension, ExtensionError> {
-        let Inner { running, registry, publisher, .. } = &*self.inner;
-        let running = running.as_ref().ok_or(ExtensionError::Standalone)?;
-        Extension::open(name, &waker, (&running.shared.extensions, registry), publisher.clone())
     }
 
     /// Invalidates `key` in `namespace` on every peer.
@@ -498,7 +432,7 @@ impl Mesh {
             running: self.is_running(),
             caches: self.inner.registry.stats(),
             figures: self.inner.registry.custom_metrics(),
-            held: self.replicated_metrics(),
+            held: self.services().replicated_metrics(),
             regions: self.inner.registry.region_traffic().clone().into_iter().collect(),
             housekeeping_late: self.inner.registry.housekeeping_delay(),
             writes_in_doubt: self.inner.registry.writes_in_doubt() as u64,
@@ -519,24 +453,6 @@ impl Mesh {
     /// Locks the statistics of waits for other regions.
     pub(crate) fn operations(&self) -> MutexGuard<'_, OperationStats> {
         self.inner.source.operations()
-    }
-
-    fn replicated_metrics(&self) -> Vec<ReplicatedMetrics> {
-        let count = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
-        let to_metrics = |(namespace, state): (String, ReplicatedState)| ReplicatedMetrics {
-            namespace,
-            is_whole: state.is_whole,
-            entries: count(state.entries),
-            bytes: count(state.bytes),
-            limit: count(state.limit),
-            conflicts: state.conflicts,
-            ignored: state.ignored,
-            history_bytes: count(state.history_bytes),
-            history_hits: state.history_hits,
-            history_misses: state.history_misses,
-            history_evictions: state.history_evictions,
-        };
-        self.inner.replicas.states().into_iter().map(to_metrics).collect()
     }
 
     /// Returns the horizon, a freshness watermark that bounds how stale this peer's caches are.
@@ -765,16 +681,21 @@ impl Mesh {
         self.inner.cluster.common()
     }
 
-    /// Returns the registry and publisher, which the `region` module uses directly, for example to
-    /// publish imported records.
-    #[cfg(feature = "regions")]
+    /// Returns the registry and publisher, which the services use directly.
     pub(crate) fn parts(&self) -> (&Arc<Registry>, &Publisher) {
         (&self.inner.registry, &self.inner.publisher)
     }
 
-    #[cfg(feature = "regions")]
-    pub(crate) fn replicas(&self) -> &Arc<ReplicaTable> {
-        &self.inner.replicas
+    pub(crate) fn services(&self) -> &ServiceTables {
+        &self.inner.source.services
+    }
+
+    pub(crate) fn region(&self) -> &str {
+        self.inner.profile.region.as_str()
+    }
+
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.inner.running.is_none()
     }
 
     /// Answers diagnostic requests and records this peer's history, on `runtime`.

@@ -7,14 +7,14 @@ use weft_proto::id::ClusterName;
 use super::Mesh;
 use super::profile::Profile;
 use super::readiness::Readiness;
-use crate::replicated::ReplicaTable;
+use crate::registry::Registry;
 use crate::run::Settings;
 use crate::station::Running;
 use crate::view::HealthRules;
 
 pub(crate) struct Plan {
     pub(crate) settings: Settings,
-    pub(crate) replicas: Arc<ReplicaTable>,
+    pub(crate) registry: Arc<Registry>,
     /// The cluster name without a region.
     pub(super) cluster: ClusterName,
     pub(super) profile: Profile,
@@ -24,9 +24,9 @@ pub(crate) struct Plan {
 impl Plan {
     /// Returns the mesh of a peer that has been assembled from this plan.
     pub(crate) fn into_mesh(self, running: Running) -> Mesh {
-        let Self { settings, replicas, cluster, profile, health_rules } = self;
+        let Self { settings, registry, cluster, profile, health_rules } = self;
         let readiness = Readiness::new(settings.expects_peers(), settings.min_members);
-        let mesh = Mesh::from_parts(Some(running), replicas, cluster, profile, readiness);
+        let mesh = Mesh::from_parts(Some(running), registry, cluster, profile, readiness);
         *mesh.inner.source.health_rules() = health_rules;
         mesh
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::{Mesh, Status};
 use crate::finding::code;
 use crate::inspect::{Annotation, Inspector, Source};
-use crate::replicated::FIRST_PEER_LATCH;
+use crate::registry::FIRST_PEER_LATCH;
 use crate::view::{Finding, Severity};
 
 /// A peer that is not ready by this uptime has a finding. The first peer of a mesh takes ten seconds.
@@ -100,18 +100,6 @@ impl Mesh {
     /// ```
     pub async fn ready(&self) -> bool {
         self.wait_for(|status| self.gates_for(status).iter().all(|gate| gate.open)).await.is_some()
-    }
-
-    /// Returns why this peer refuses to serve replicated namespaces, with the remedy, or `None` if
-    /// it serves them.
-    ///
-    /// A peer refuses until [`min_members`](crate::MeshBuilder::min_members) have been live, and
-    /// while it has never met another peer but has evidence of peers that do not admit it, such as
-    /// a seed with another key. Opening a namespace then waits, and calls on one that is already
-    /// open fail with [`ReplicatedError::Unavailable`](crate::ReplicatedError::Unavailable).
-    #[must_use]
-    pub fn replica_refusal(&self) -> Option<String> {
-        self.inner.registry.refusal.load().as_deref().map(ToString::to_string)
     }
 
     fn gates_for(&self, status: &Status) -> Vec<Gate> {

@@ -1,4 +1,4 @@
-//! Applies the records of other peers to the caches and replicas of this process.
+//! Applies the records of other peers to the caches and services of this process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::{log, trace};
 
 impl Peer {
     pub(super) fn apply_arrivals(&mut self, is_last_output: bool, driver: &mut impl Driver) {
-        self.replicas.order_arrivals(&self.node, (&mut self.arrivals, is_last_output));
+        self.services.order(&self.node, &mut self.arrivals, is_last_output);
         if !self.arrivals.is_empty() && !Bug::AppliesLate.is(self.bugs) {
             self.apply_now(is_last_output, driver);
         }
@@ -32,12 +32,8 @@ impl Peer {
             return;
         }
         self.traced_keys.record_transfers(&mut self.node, &self.registry);
-        // Update replicas first, so that a cache miss cannot reload the old value from them.
-        let mut is_done = Vec::new();
-        if !self.replicas.is_idle() {
-            // Times to live count from this reading. An earlier one would end them early.
-            is_done = self.replicas.apply_remote(&self.node, &self.arrivals, driver.now());
-        }
+        // Update the services first, so that a cache miss cannot reload an old value from a replica.
+        let is_done = self.services.apply(&self.node, &self.arrivals, || driver.now());
         let Self { node, registry, hasher, hashes, text_pool, bugs, .. } = self;
         let mut receiver = Receiver { node, registry, hasher, bugs: *bugs, current: None, hashes };
         for (index, arrival) in self.arrivals.iter().enumerate() {

@@ -6,11 +6,11 @@
 
 mod ack_waits;
 mod apply;
-mod extensions;
 mod overtakers;
 mod requests;
 mod token_waits;
 mod traced_keys;
+mod window;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -30,12 +30,11 @@ use self::overtakers::Overtakers;
 use self::requests::Requests;
 use self::traced_keys::TracedKeys;
 use crate::bugs::{Bug, Bugs};
-use crate::extension::{ExtensionService, ExtensionTable};
 use crate::mailbox::KnownMember;
-use crate::publish::{PublishQueue, WRITE_DRAIN_TIMEOUT};
+use crate::publish::{PublishQueue, Published, WRITE_DRAIN_TIMEOUT};
 use crate::registry::{Discovery, KeyRequestExchange, Registry};
-use crate::replicated::{Published, ReplicaService, ReplicaTable};
 use crate::rpc::serve_tokens;
+use crate::services::{ServiceTables, Services};
 
 /// The maximum number of receive calls per port and iteration, each for up to 32 system buffers.
 /// Enough to drain a burst, but low enough that a flood cannot starve sending.
@@ -89,11 +88,9 @@ pub(crate) struct Peer {
     requests: Requests,
     overtakers: Overtakers,
     hasher: KeyHasher,
-    /// Drives the replicas of this process.
-    pub(crate) replicas: ReplicaService,
-    pub(crate) extensions: ExtensionService,
-    /// Whether extensions may use the send window before the publish queue does.
-    extensions_go_first: bool,
+    pub(crate) services: Services,
+    /// Whether the services' writers may use the send window before the publish queue does.
+    writers_go_first: bool,
     /// Set by the driver to leave records of normal priority in the publish queue.
     pub(crate) is_gathering: bool,
     /// The number of keys taken from the publish queue in the last iteration.
@@ -118,17 +115,15 @@ pub(crate) struct Peer {
 impl Peer {
     pub(crate) fn new(
         node: Node,
-        replica_table: &Arc<ReplicaTable>,
-        extension_table: Arc<ExtensionTable>,
+        registry: Arc<Registry>,
         queue: Arc<PublishQueue>,
+        tables: &ServiceTables,
     ) -> Self {
-        let registry = Arc::clone(replica_table.registry());
         serve_tokens(registry.rpc(), registry.time());
         Self {
             hasher: node.config().cluster.key_hasher(),
-            replicas: ReplicaService::new(replica_table),
-            extensions: ExtensionService::new(extension_table, node.origin()),
-            extensions_go_first: false,
+            services: Services::new(tables, &node),
+            writers_go_first: false,
             is_gathering: false,
             dequeued: 0,
             discovery: Discovery::default(),
@@ -160,26 +155,21 @@ impl Peer {
         if Bug::AppliesLate.is(self.bugs) {
             self.apply_now(false, driver);
         }
-        // Must come first, so that a newly opened namespace sees every record from here on.
-        self.replicas.begin_iteration(&self.node, now.at);
-        self.extensions.begin_iteration(&mut self.replicas, &self.node, now.at);
-        if self.replicas.awaits_checkpoint() {
-            self.replicas.take_checkpoints(&self.node, self.extensions.is_writing(), now.at);
-        }
+        self.services.begin_iteration(&self.node, now.at);
         self.traced_keys.begin_iteration(&mut self.node, &self.registry);
         self.receive(now, driver);
         self.key_requests.update(&mut self.node, &self.registry.key_requests, now);
-        if self.extensions.is_publishing(&self.replicas) {
-            self.publish_with_extensions(now, driver);
+        if self.services.has_waiting_writer() {
+            self.share_window(now, driver);
         } else {
             self.dequeue_records(now, driver);
         }
         // Called unconditionally, because checking for a due timer costs as much.
         self.node.handle_timeout(now);
         self.handle_outputs(now.at, driver);
-        self.replicas.drive(&mut self.node, &self.registry, now);
+        self.services.drive(&mut self.node, &self.registry, now);
         self.requests.drive_rpc(&mut self.node, &self.registry, now.at);
-        self.extensions.transmit(&mut self.node, now.at);
+        self.services.transmit(&mut self.node, now.at);
         while let Some(to) = self.node.poll_transmit(now, &mut self.packet) {
             driver.send(to, &self.packet);
         }
@@ -188,7 +178,7 @@ impl Peer {
         // Closing the last batch produces an output, and handling datagrams may have left others.
         self.handle_outputs(now.at, driver);
         self.discovery.update(&self.node, &self.registry, self.members_changed, now);
-        for namespace in self.replicas.take_unannounced() {
+        for namespace in self.services.take_repaired() {
             driver.on_event(&self.node, Event::Repaired(namespace));
         }
         if self.registry.next_repeat().is_some_and(|due| due <= now.at.as_nanos()) {
@@ -196,7 +186,7 @@ impl Peer {
         }
         // The horizon covers everything that the node has output, so apply all outputs first.
         self.advance_horizon();
-        self.extensions.commit(&self.replicas, &self.node, now.at);
+        self.services.commit(&self.node, now.at);
         if std::mem::take(&mut self.members_changed) {
             self.registry.mailbox().set_members(known_members(&self.node));
         }
@@ -207,7 +197,7 @@ impl Peer {
 
     /// Sets the seeds other than this peer, and the names of those that do not resolve.
     pub(crate) fn note_seeds(&mut self, seeds: BTreeSet<SocketAddr>, unresolved: Vec<String>) {
-        self.replicas.admission.seeds.clone_from(&seeds);
+        self.services.set_seeds(&seeds);
         self.discovery.set_seeds(seeds, unresolved);
     }
 
@@ -215,7 +205,7 @@ impl Peer {
     /// get [`WRITE_DRAIN_TIMEOUT`] to finish, and are then invalidated.
     pub(crate) fn leave(&mut self, now: Now) {
         self.registry.abandon_doubts();
-        self.replicas.begin_leaving(now.at);
+        self.services.begin_leaving(now.at);
         self.queue.close();
         self.leave_deadline.get_or_insert(now.at + WRITE_DRAIN_TIMEOUT);
     }
@@ -224,8 +214,7 @@ impl Peer {
     #[cfg(feature = "sim")]
     pub(crate) fn terminate(&mut self) {
         self.queue.end();
-        self.replicas.stop();
-        self.extensions.stop();
+        self.services.stop();
         self.registry.mailbox().close();
         self.requests = Requests::default();
     }
@@ -236,23 +225,17 @@ impl Peer {
         let writes = self.queue.writes();
         let writes = self.leave_deadline.filter(|_| writes > 0 && self.queue.in_use() == writes);
         let unqueued =
-            (self.has_unqueued_records() && self.node.has_room()).then_some(Instant::ZERO);
+            (self.services.has_unqueued_records() && self.node.has_room()).then_some(Instant::ZERO);
         let due = [
             self.node.poll_timeout(),
             self.requests.deadline(),
-            self.replicas.deadline(),
-            self.extensions.deadline(),
+            self.services.deadline(),
             self.traced_keys.deadline(),
             self.registry.next_repeat().map(Instant::from_nanos),
             writes,
             unqueued,
         ];
         due.into_iter().flatten().min()
-    }
-
-    /// Returns whether records outside the publish queue wait for the send window.
-    fn has_unqueued_records(&self) -> bool {
-        self.replicas.is_publishing() || self.extensions.is_publishing(&self.replicas)
     }
 
     fn receive(&mut self, now: Now, driver: &mut impl Driver) {
@@ -288,14 +271,14 @@ impl Peer {
         // An open batch counts as queued until its last record is published.
         let queued = || {
             let mut queued = self.queue.queued();
-            queued[Priority::Normal as usize] += usize::from(self.replicas.has_open_batch());
+            queued[Priority::Normal as usize] += usize::from(self.services.has_open_batch());
             queued
         };
         self.node.handle_queued(driver.now(), queued());
         self.requests.accept(self.registry.mailbox(), queued);
         self.publish_batch(now);
         let published = |is_last| self.requests.on_fragment_published(is_last);
-        self.replicas.publish_fragments(&mut self.node, now, published);
+        self.services.publish_fragments(&mut self.node, now, published);
         self.dequeued = 0;
         let queue = Arc::clone(&self.queue);
         let mut drain = queue.drain();
@@ -303,7 +286,7 @@ impl Peer {
             let can_publish = |priority| {
                 let is_urgent = priority == Priority::High;
                 self.node.has_room_for(priority)
-                    && (is_urgent || !self.is_gathering && self.replicas.has_capacity())
+                    && (is_urgent || !self.is_gathering && self.services.has_capacity())
             };
             let Some(record) = drain.pop(can_publish) else {
                 break;
@@ -311,7 +294,7 @@ impl Peer {
             let (priority, keys) = (record.priority(), record.keys());
             self.dequeued += keys;
             if record.kind == RecordKind::Value {
-                match self.replicas.publish(&mut self.node, now, record) {
+                match self.services.publish(&mut self.node, now, record) {
                     Published::Records(count) => {
                         self.dequeued += count.saturating_sub(1);
                         self.requests.on_dequeued(priority, count);
@@ -332,12 +315,11 @@ impl Peer {
         drop(drain);
         let is_done = |deadline| {
             self.queue.is_done(self.has_covered_writes)
-                && (has_expired(deadline) || !self.has_unqueued_records())
+                && (has_expired(deadline) || !self.services.has_unqueued_records())
         };
         if self.leave_deadline.is_some_and(is_done) {
             self.leave_deadline = None;
-            self.extensions.begin_leaving();
-            self.replicas.end_writes(self.extensions.is_writing());
+            self.services.end_writes();
             self.node.set_silent_seeds(self.discovery.has_silent_seeds());
             self.node.leave(now);
         }
@@ -345,11 +327,11 @@ impl Peer {
 
     /// Continues the open batch of replicated writes, if there is one.
     fn publish_batch(&mut self, now: Now) {
-        if !self.replicas.has_open_batch() {
+        if !self.services.has_open_batch() {
             return;
         }
-        let count = self.replicas.publish_batch(&mut self.node, now);
-        if self.replicas.has_open_batch() {
+        let count = self.services.publish_batch(&mut self.node, now);
+        if self.services.has_open_batch() {
             self.requests.on_partly_published(count);
         } else {
             self.requests.on_dequeued(Priority::Normal, count);
@@ -362,56 +344,38 @@ impl Peer {
                 self.arrivals.push(arrival);
                 continue;
             }
-            // Channels deliver their messages only at the end of the iteration.
-            if let Output::Holding(from, bytes) = &output
-                && self.extensions.handle_message(&mut self.node, (*from, bytes), now)
-            {
+            if self.services.intercept(&mut self.node, &output, now) {
                 continue;
             }
             // Preserve the order of flushes relative to received records.
             self.apply_arrivals(false, driver);
-            let event = match output {
-                Output::Apply(_) => continue,
-                Output::Issued(arrival) => {
-                    if !self.replicas.is_idle() {
-                        self.replicas.apply_local(&self.registry, &arrival, driver.now());
-                    }
-                    Event::Issued(arrival)
-                }
-                Output::Holding(from, bytes) => {
-                    let (node, message) = (&mut self.node, (from, &bytes[..]));
-                    if !self.requests.handle_message(node, &self.registry, message, now) {
-                        self.replicas.handle_message(
-                            node,
-                            &self.registry,
-                            message,
-                            driver.now().at,
-                        );
-                    }
+            let Self { node, registry, requests, .. } = self;
+            match &output {
+                Output::Holding(from, bytes)
+                    if requests.handle_message(node, registry, (*from, bytes), now) =>
+                {
                     continue;
                 }
-                Output::Flush(flush) => {
-                    // Between two parts, a loader could copy an old value into a flushed shard.
-                    if flush.ends {
-                        self.traced_keys.record_flush(&flush, &self.registry);
-                        self.registry.flush(&flush.whole, flush.reason != FlushReason::Joined);
-                        self.overtakers.note_flush(&flush);
-                    }
-                    self.replicas.handle_flush(&self.node, &flush, now);
-                    Event::Flushed(flush)
+                // Between two parts, a loader could copy an old value into a flushed shard.
+                Output::Flush(flush) if flush.ends => {
+                    self.traced_keys.record_flush(flush, registry);
+                    registry.flush(&flush.whole, flush.reason != FlushReason::Joined);
+                    self.overtakers.note_flush(flush);
                 }
                 Output::Member(event) => {
                     self.members_changed = true;
-                    self.requests.handle_member_event(&event);
-                    self.extensions.members_changed();
-                    self.replicas.members_changed(&self.node, now);
-                    Event::Member(event)
+                    requests.handle_member_event(event);
                 }
+                _ => {}
+            }
+            self.services.handle_output(node, registry, &output, now, || driver.now());
+            let event = match output {
+                Output::Apply(_) | Output::Holding(..) => continue,
+                Output::Issued(arrival) => Event::Issued(arrival),
+                Output::Flush(flush) => Event::Flushed(flush),
+                Output::Member(event) => Event::Member(event),
                 Output::Directory(from, bytes) => Event::Directory(from, bytes),
-                Output::Left(confirmed) => {
-                    self.extensions.finish_leaving();
-                    Event::Left(confirmed)
-                }
+                Output::Left(confirmed) => Event::Left(confirmed),
             };
             driver.on_event(&self.node, event);
         }

@@ -13,7 +13,7 @@ pub use self::backpressure::Publishing;
 pub(crate) use self::backpressure::{Call, Portion};
 pub(crate) use self::change::{Addition, Change, Expected};
 pub use self::entry_options::EntryOptions;
-pub(crate) use self::outcome::WriteOutcome;
+pub(crate) use self::outcome::{Published, WriteOutcome};
 pub(crate) use self::publisher::{FeedQueue, Membership, Publisher};
 pub(crate) use self::queue::{
     CapacityWait, Outgoing, PublishQueue, Slots, WRITE_DRAIN_TIMEOUT, WriteSlot,

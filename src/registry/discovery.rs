@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use weft_cache::BootTime;
 use weft_proto::horizon::Policy;
@@ -13,6 +14,11 @@ use weft_proto::node::Node;
 use weft_proto::time::Now;
 
 use super::Registry;
+
+/// The uptime after which a peer's assumption that it is the first member becomes permanent. Running
+/// seeds send a request at least every 19 seconds, so a key mismatch would have been noticed by
+/// then. Afterwards, a misconfigured newcomer cannot stop it.
+pub(crate) const FIRST_PEER_LATCH: Duration = Duration::from_secs(60);
 
 /// Tracks whether this peer's member list may be incomplete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -52,7 +52,7 @@ use self::any_cache::together;
 pub(crate) use self::any_cache::{AnyCache, ChangeGuard, OwnedChangeGuard};
 pub(crate) use self::auditable::{Auditable, AuditedValue};
 use self::discovery::Discovered;
-pub(crate) use self::discovery::Discovery;
+pub(crate) use self::discovery::{Discovery, FIRST_PEER_LATCH};
 use self::doubts::Doubts;
 pub(crate) use self::doubts::Held;
 use self::housekeeper::Housekeeper;

@@ -12,15 +12,11 @@ use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
 use crate::finding::{Finding, Severity, code};
-use crate::registry::Unadmitted;
+use crate::registry::{FIRST_PEER_LATCH, Unadmitted};
 
 /// How long after its start a peer without seeds waits for peers that have it as their seed. They
 /// greet it at least twice in that time.
 pub(super) const GREETING_WAIT: Duration = Duration::from_secs(1);
-/// The uptime after which a peer's assumption that it is the first member becomes permanent. Running
-/// seeds send a request at least every 19 seconds, so a key mismatch would have been noticed by
-/// then. Afterwards, a misconfigured newcomer cannot stop it.
-pub(crate) const FIRST_PEER_LATCH: Duration = Duration::from_secs(60);
 /// How long joining may take after another peer has responded.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 

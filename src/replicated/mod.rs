@@ -136,7 +136,6 @@ mod write;
 pub(crate) mod write_batch;
 mod write_time;
 
-pub(crate) use self::admission::FIRST_PEER_LATCH;
 pub(crate) use self::audit::AuditedReplica;
 pub(crate) use self::batch_writer::BatchWriter;
 pub use self::builder::ReplicatedBuilder;
@@ -166,7 +165,7 @@ pub(crate) use self::recovery_check::is_up_to_date;
 #[cfg(feature = "regions")]
 pub(crate) use self::residency::Residency;
 pub use self::resolvers::Sibling;
-pub(crate) use self::service::{Published, ReplicaService};
+pub(crate) use self::service::ReplicaService;
 pub use self::snapshot::{Checkpoint, Snapshot};
 pub use self::write::ReplicatedWrite;
 pub(crate) use self::write_batch::{ReadPoint, WriteBatch};

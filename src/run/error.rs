@@ -99,7 +99,7 @@ pub enum StartError {
     /// The [voter's directory](crate::MeshBuilder::strong_dir) cannot be used.
     #[cfg(feature = "strong")]
     #[error(transparent)]
-    StrongDir(crate::strong::DirectoryError),
+    StrongDir(crate::services::DirectoryError),
     /// The operating system's random number generator failed.
     #[error("cannot get random bytes from the operating system: {0}")]
     Random(io::Error),

@@ -11,13 +11,12 @@ use weft_proto::wire::note::Priority;
 use super::gathering::{Gathering, Iteration};
 use super::interfaces::Interfaces;
 use super::io::Io;
-use super::saved_sources::Saver;
 use super::transport::Transport;
 use super::{Settings, now};
 use crate::directory::Directory;
 use crate::net::Waker;
 use crate::seeds::{Resolver, Seeds};
-use crate::station::sources::SAVE_STATE_KEY;
+use crate::services::ServiceFiles;
 use crate::station::{ShutdownGuard, Station};
 
 /// Minimum interval between checks of the cache housekeeping threads, and of routes and ports. The
@@ -40,7 +39,7 @@ pub(crate) struct EventLoop {
     /// The consecutive checks at which this peer was cut off and its first port was free.
     pub(super) free_checks: u8,
     gathering: Gathering,
-    saver: Option<Saver>,
+    files: ServiceFiles,
     next_check: Instant,
 }
 
@@ -58,6 +57,7 @@ impl EventLoop {
         (io, waker): (Io, Arc<Waker>),
         resolver: Resolver,
         interfaces: Interfaces,
+        files: ServiceFiles,
     ) -> Self {
         let mut event_loop = Self {
             _shutdown: ShutdownGuard(Arc::clone(&station.shared)),
@@ -71,7 +71,7 @@ impl EventLoop {
             interfaces,
             new_addresses: None,
             free_checks: 0,
-            saver: None,
+            files,
             next_check: Instant::ZERO,
         };
         event_loop.poll_interfaces(now());
@@ -121,9 +121,7 @@ impl EventLoop {
         // The callers that wait for the loop to stop may rebind the port or exit at once, so close
         // the sockets first.
         drop(self.io.transport);
-        if let Some(saver) = self.saver {
-            saver.finish();
-        }
+        self.files.finish();
         self.station.release();
         (self.io.directory, self.resolver)
     }
@@ -173,19 +171,9 @@ impl EventLoop {
         // Every change of the members causes a view.
         self.resolver.set_alone(self.station.is_searching());
         self.station.publish_view(time, &self.io);
-        self.save_sources();
-    }
-
-    /// Passes the roster of sources to its thread, and tells the other peers whether it is saved.
-    fn save_sources(&mut self) {
-        let (entries, files) = (self.station.sources.entries(), &self.settings.source_files);
-        if self.saver.is_none() && !entries.is_empty() && !files.is_empty() {
-            // If the thread cannot start, the next view tries again.
-            self.saver = Saver::start(files.clone()).ok();
-        }
-        if let Some(saver) = &self.saver {
-            // Fails only if every entry is in use. Followers then do not count on this peer.
-            let _ = self.io.directory.set(SAVE_STATE_KEY, saver.submit(entries));
+        if let Some((key, state)) = self.files.save(&self.station.peer.services) {
+            // Fails only if every entry is in use. Other peers then do not count on these files.
+            let _ = self.io.directory.set(key, state);
         }
     }
 

@@ -16,7 +16,8 @@ impl EventLoop {
             return;
         }
         let mut names = String::new();
-        for (name, _) in self.station.shared.replicas.states() {
+        for replica in self.station.shared.services.replicated_metrics() {
+            let name = replica.namespace;
             if !name.starts_with("weft.") && names.len() + name.len() <= FACT_VALUE_BYTES_MAX {
                 names.extend([&name, " "]);
             }

@@ -1,6 +1,7 @@
 //! Validated settings for starting a peer.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -8,10 +9,9 @@ use weft_proto::event::NodeConfig;
 use weft_proto::node::Node;
 use weft_proto::time::Now;
 
-use super::SourceFile;
 use crate::broker::DynBroker;
 use crate::net::{BindError, MulticastPort, PortOptions, UdpPort};
-use crate::replicated::ReplicaTable;
+use crate::registry::Registry;
 use crate::seeds::Seed;
 use crate::station::{Capacities, Running, Shared, Station};
 
@@ -52,7 +52,7 @@ pub(crate) struct Settings {
     pub(crate) socket_buffer: usize,
     pub(crate) portable: bool,
     pub(crate) metadata: Vec<(String, String)>,
-    pub(crate) source_files: Vec<SourceFile>,
+    pub(crate) source_dirs: Vec<PathBuf>,
 }
 
 impl Settings {
@@ -81,17 +81,17 @@ impl Settings {
     pub(crate) fn assemble(
         &self,
         node: Node,
-        replicas: Arc<ReplicaTable>,
+        registry: Arc<Registry>,
         waker: Waker,
         now: Now,
     ) -> (Station, Running) {
         let needs_seed = self.broker.is_none() && self.multicast.is_none();
         if self.expects_peers() {
-            replicas.registry().key_requests.await_join();
+            registry.key_requests.await_join();
         }
-        let shared = Shared::new(replicas, self.capacities, waker);
+        let shared = Shared::new(registry, self.capacities, waker);
         let (mut station, running) = Station::new(node, shared, needs_seed, now);
-        station.peer.replicas.admission.min_members = self.min_members;
+        station.peer.services.set_min_members(self.min_members);
         (station, running)
     }
 }

@@ -18,38 +18,38 @@ use super::interfaces::Interfaces;
 use super::io::Io;
 use super::sockets::Sockets;
 use super::transport::Transport;
-use super::{Settings, StartError, now, random_bytes, saved_sources};
+use super::{Settings, StartError, now, random_bytes};
 use crate::directory::{Directory, DirectoryConfig};
 use crate::finding::code;
 use crate::log;
 use crate::net::{self, MulticastError, MulticastPort, PortOptions, Waker};
-use crate::replicated::ReplicaTable;
+use crate::registry::Registry;
 use crate::seeds::Resolver;
+use crate::services::ServiceFiles;
 use crate::station::Running;
-use crate::station::sources::SourceRoster;
 use crate::view::{Finding, Severity};
 
 /// Binds the sockets and starts the event loop on a dedicated thread. Also returns the runtime of
 /// the thread `weft-tasks`, which ends after the loop.
 pub(crate) async fn start(
     settings: Settings,
-    replicas: Arc<ReplicaTable>,
+    registry: Arc<Registry>,
 ) -> Result<(Running, Handle), StartError> {
     let (sender, started) = oneshot::channel();
     let thread = std::thread::Builder::new().name(format!("weft-{}", settings.node.name));
-    thread.spawn(move || thread_main(settings, replicas, sender)).map_err(StartError::Thread)?;
+    thread.spawn(move || thread_main(settings, registry, sender)).map_err(StartError::Thread)?;
     let exited = |_| StartError::Thread(std::io::Error::other("the thread exited during startup"));
     woken(started).await.map_err(exited)?
 }
 
 fn thread_main(
     settings: Settings,
-    replicas: Arc<ReplicaTable>,
+    registry: Arc<Registry>,
     started: oneshot::Sender<Result<(Running, Handle), StartError>>,
 ) {
     let opened = start_tasks().and_then(|(tasks, stop)| {
         let _guard = tasks.enter();
-        EventLoop::open(settings, replicas).map(|opened| (opened, tasks.clone(), stop))
+        EventLoop::open(settings, registry).map(|opened| (opened, tasks.clone(), stop))
     });
     let ((event_loop, running), tasks, stop) = match opened {
         Ok(opened) => opened,
@@ -188,12 +188,9 @@ fn open_sockets(
 }
 
 impl EventLoop {
-    fn open(
-        settings: Settings,
-        replicas: Arc<ReplicaTable>,
-    ) -> Result<(Self, Running), StartError> {
+    fn open(settings: Settings, registry: Arc<Registry>) -> Result<(Self, Running), StartError> {
         let waker = Arc::new(Waker::open(settings.portable).map_err(StartError::Thread)?);
-        let sources = saved_sources::load(&settings.source_files);
+        let mut files = ServiceFiles::load(&settings.source_dirs, &settings.node.cluster);
         let mut findings = Vec::new();
         let (transport, addr, socket_buffer) = match settings.broker.clone() {
             Some(broker) => {
@@ -249,10 +246,10 @@ impl EventLoop {
             }
         });
         let (mut station, running) =
-            settings.assemble(node, replicas, Arc::clone(&waker).into(), start);
+            settings.assemble(node, registry, Arc::clone(&waker).into(), start);
         station.startup_findings = findings;
-        station.sources = SourceRoster::restore(start.at, sources);
+        files.restore(&mut station.peer.services, start.at);
         let io = (Io { transport, directory }, waker);
-        Ok((Self::new(settings, station, io, resolver, interfaces), running))
+        Ok((Self::new(settings, station, io, resolver, interfaces, files), running))
     }
 }

@@ -73,7 +73,7 @@ impl Sim {
     #[doc(hidden)]
     #[must_use]
     pub fn context_writers(&self, peer: PeerAt) -> usize {
-        self.processes[peer.0].station.peer.replicas.writer_count()
+        self.processes[peer.0].station.peer.services.replicas.writer_count()
     }
 
     /// Opens an extension at a peer, like [`Mesh::extension`](crate::Mesh::extension).

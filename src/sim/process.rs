@@ -202,13 +202,13 @@ impl Process {
         settings.node.seed = seed;
         settings.node.socket_buffer = u32::try_from(settings.socket_buffer).unwrap_or(u32::MAX);
         configure(settings);
-        let (config, spaces) = (settings.node.clone(), Arc::clone(&plan.replicas));
-        let (registry, bytes_max) = (Arc::clone(spaces.registry()), config.socket_buffer as usize);
+        let (config, registry) = (settings.node.clone(), Arc::clone(&plan.registry));
+        let bytes_max = config.socket_buffer as usize;
         if let Some(positions) = &config.resume {
             registry.resumption().resume(positions.clone());
         }
         let (node, now) = (Node::new(config, clock.now()), clock.now());
-        let (station, running) = settings.assemble(node, spaces, waker, now);
+        let (station, running) = settings.assemble(node, Arc::clone(&registry), waker, now);
         let (queue, seed_specs) = (Arc::clone(&station.shared.queue), settings.seeds.clone());
         let process = Self {
             station,
@@ -271,7 +271,7 @@ impl Process {
         bugs.add(Bug::HorizonOptimistic, bug == Some(Plant::HorizonOptimistic));
         bugs.add(Bug::AppliesLate, bug == Some(Plant::AppliesLate));
         bugs.add(Bug::IgnoresBroad, bug == Some(Plant::BroadIgnored));
-        self.station.peer.replicas.bugs = Plant::replica_switches(bug);
+        self.station.peer.services.replicas.bugs = Plant::replica_switches(bug);
     }
 
     /// Stops the peer if it has left the mesh. Returns whether the process exits.
@@ -312,7 +312,7 @@ impl Process {
         if self.strong.as_ref().is_some_and(|strong| strong.is_woken()) {
             return true;
         }
-        self.queue.len() > 0 || self.station.peer.extensions.table().has_input()
+        self.queue.len() > 0 || self.station.peer.services.extensions.table().has_input()
     }
 
     /// Returns the true time at which a timer, or a message from strong mode, needs an iteration.
@@ -325,7 +325,7 @@ impl Process {
         let due = due.map(|due| self.clock.true_time_of(due));
         #[cfg(feature = "strong")]
         if let Some(strong) = &self.strong {
-            if strong.is_woken() || self.station.peer.extensions.table().has_input() {
+            if strong.is_woken() || self.station.peer.services.extensions.table().has_input() {
                 return Some(self.clock.true_now());
             }
             return due.into_iter().chain(strong.deadline(&self.clock)).min();
@@ -378,7 +378,7 @@ impl Process {
         let interval = FULL_CHECK_INTERVAL.max(self.station.peer.node.live_members() as u64);
         if self.iterations.is_multiple_of(interval) {
             self.station.peer.node.check_invariants();
-            self.station.peer.replicas.check_invariants();
+            self.station.peer.services.replicas.check_invariants();
             self.check_limits();
         } else {
             self.station.peer.node.check_cheap_invariants();

@@ -220,7 +220,7 @@ impl Sim {
     fn finish_start(&mut self, peer: PeerAt) {
         let (name, host) = (self.processes[peer.0].mesh.name().to_owned(), self.host(peer));
         self.names.insert(name, host);
-        self.processes[peer.0].station.peer.replicas.retention = self.writer_retention;
+        self.processes[peer.0].station.peer.services.replicas.retention = self.writer_retention;
         self.resolve_seeds(peer);
         if self.runs_services {
             let has_names = |it: &PeerAt| !self.processes[it.0].seed_specs.is_empty();

@@ -221,12 +221,12 @@ impl Sim {
 
     /// Makes a peer drop the channel packets that others send through it, as earlier releases do.
     pub fn stop_relaying(&mut self, peer: PeerAt) {
-        self.processes[peer.0].station.peer.extensions.relays = false;
+        self.processes[peer.0].station.peer.services.extensions.relays = false;
     }
 
     /// Sets [`min_members`](crate::MeshBuilder::min_members) for a peer that has just been started.
     pub fn set_min_members(&mut self, peer: PeerAt, members: usize) {
-        self.processes[peer.0].station.peer.replicas.admission.min_members = members;
+        self.processes[peer.0].station.peer.services.replicas.admission.min_members = members;
     }
 
     /// Gives a peer a list of members, as if it had read a list saved before a restart.
@@ -657,7 +657,7 @@ impl Sim {
     pub fn check_invariants(&self) {
         for peer in self.live() {
             self.node(peer).check_invariants();
-            self.processes[peer.0].station.peer.replicas.check_invariants();
+            self.processes[peer.0].station.peer.services.replicas.check_invariants();
             self.processes[peer.0].check_limits();
         }
     }

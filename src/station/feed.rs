@@ -20,7 +20,6 @@ use weft_proto::time::Now;
 use super::{Capacities, Running, Shared, Station};
 use crate::peer::{Driver, Event};
 use crate::registry::Registry;
-use crate::replicated::ReplicaTable;
 use crate::runtime::now;
 
 pub(crate) struct Feed {
@@ -40,10 +39,10 @@ impl Feed {
         let now = now();
         let config =
             NodeConfig { boot: Boot(now.wall.as_micros()), log_bytes: LOG_BYTES_MIN, ..config };
-        let replicas = ReplicaTable::new(Arc::new(Registry::new(Horizon::unproven())));
+        let registry = Arc::new(Registry::new(Horizon::unproven()));
         let feed = Arc::new_cyclic(|feed| {
             let shared =
-                Shared::new(replicas, capacities, Arc::new(FeedWaker(feed.clone())).into());
+                Shared::new(registry, capacities, Arc::new(FeedWaker(feed.clone())).into());
             let (station, running) = Station::new(Node::new(config, now), shared, false, now);
             Self { running, station: Mutex::new(station), is_woken: AtomicBool::new(false) }
         });
@@ -60,7 +59,8 @@ impl Feed {
             self.is_woken.store(false, SeqCst);
             station.step(&mut Unconnected);
             let Station { peer, shared, .. } = &*station;
-            let is_idle = shared.queue.prepare_sleep(|_| true) && !peer.replicas.is_publishing();
+            let is_idle =
+                shared.queue.prepare_sleep(|_| true) && !peer.services.has_unqueued_records();
             self.is_woken.fetch_or(!is_idle, SeqCst);
         }
     }

@@ -101,7 +101,7 @@ impl Station {
         findings.extend(node.cut_links().take(UNREACHABLE_MAX).map(|peer| self.link_cut(peer)));
         findings.extend(self.reused_names(now));
         findings.extend(other_detector(members));
-        findings.extend(self.sources.findings().iter().cloned());
+        findings.extend(self.peer.services.findings().iter().cloned());
         findings.extend(self.retirement_finding(now));
         findings.extend(self.alone_finding(surroundings));
         findings

@@ -15,12 +15,11 @@ use weft_proto::key::{Key, KeyId};
 use weft_proto::node::KeyRefusal;
 
 use super::loop_failed;
-use crate::extension::ExtensionTable;
 use crate::log;
 use crate::publish::PublishQueue;
 use crate::registry::Registry;
-use crate::replicated::ReplicaTable;
 use crate::seeds::Seed;
+use crate::services::ServiceTables;
 use crate::view::View;
 use crate::watch::Channel;
 
@@ -68,8 +67,7 @@ pub(crate) struct Capacities {
 pub(crate) struct Shared {
     pub(crate) queue: Arc<PublishQueue>,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) replicas: Arc<ReplicaTable>,
-    pub(crate) extensions: Arc<ExtensionTable>,
+    pub(crate) services: ServiceTables,
     pub(crate) view: ArcSwap<View>,
     /// Set when the current view has been read, which shortens the interval until the next one.
     pub(crate) view_read: AtomicBool,
@@ -98,20 +96,18 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(replicas: Arc<ReplicaTable>, capacities: Capacities, waker: Waker) -> Self {
+    pub(crate) fn new(registry: Arc<Registry>, capacities: Capacities, waker: Waker) -> Self {
         let wake = || {
             let waker = waker.clone();
             Box::new(move || waker.wake_by_ref())
         };
-        let registry = Arc::clone(replicas.registry());
         registry.mailbox().open(wake());
         let watchers = Channel::new(capacities.watch_batches, wake());
         Self {
             queue: Arc::new(PublishQueue::new(capacities.queue_records, wake())),
             watchers: Arc::new(watchers.waking_inline(registry.runtime.is_simulated())),
+            services: ServiceTables::new(&registry),
             registry,
-            replicas,
-            extensions: Arc::default(),
             view: ArcSwap::default(),
             view_read: AtomicBool::new(false),
             view_changed: Arc::default(),
@@ -323,7 +319,7 @@ mod tests {
     fn shared() -> Arc<Shared> {
         let registry = Arc::new(Registry::new(Horizon::unproven()));
         let capacities = Capacities { queue_records: 4, watch_batches: 4 };
-        Arc::new(Shared::new(ReplicaTable::new(registry), capacities, Waker::noop().clone()))
+        Arc::new(Shared::new(registry, capacities, Waker::noop().clone()))
     }
 
     #[test]

@@ -14,7 +14,6 @@ mod paths;
 mod probation;
 mod search;
 mod silence;
-pub mod sources;
 mod view;
 mod watchers;
 
@@ -41,7 +40,6 @@ use self::keys::KeyChanges;
 use self::observer::{Observed, Observer};
 use self::probation::Probation;
 use self::search::Search;
-use self::sources::SourceRoster;
 use self::watchers::Watchers;
 use crate::bugs::Bug;
 use crate::finding::code;
@@ -124,7 +122,6 @@ pub(crate) struct Station {
     /// The latest processes whose names were taken over although they may be running, and when.
     displaced: Vec<(Identity, Instant)>,
     diagnostics: Diagnostics,
-    pub(crate) sources: SourceRoster,
     started_at: Instant,
     /// Since when this peer has been able to look for others.
     searching_since: Instant,
@@ -143,11 +140,11 @@ impl Station {
     pub(crate) fn new(node: Node, shared: Shared, needs_seed: bool, now: Now) -> (Self, Running) {
         let shared = Arc::new(shared);
         let (running, commands) = Running::new(Arc::clone(&shared));
-        let (extensions, queue) = (Arc::clone(&shared.extensions), Arc::clone(&shared.queue));
+        let (registry, queue) = (Arc::clone(&shared.registry), Arc::clone(&shared.queue));
         let station = Self {
             watchers: Watchers::new(&shared, &node),
             name: node.config().name.clone(),
-            peer: Peer::new(node, &shared.replicas, extensions, queue),
+            peer: Peer::new(node, registry, queue, &shared.services),
             shared,
             commands,
             needs_seed,
@@ -159,7 +156,6 @@ impl Station {
             name_conflict: None,
             displaced: Vec::new(),
             diagnostics: Diagnostics::default(),
-            sources: SourceRoster::default(),
             started_at: now.at,
             searching_since: now.at,
             confirmed: false,
@@ -313,7 +309,7 @@ impl Station {
 
     /// Sets whether the broker has yet to be reached. The search for other peers begins only then.
     pub(crate) fn set_awaits_broker(&mut self, awaits: bool, now: Instant) {
-        if self.peer.replicas.admission.set_awaits_broker(awaits, now) {
+        if self.peer.services.set_awaits_broker(awaits, now) {
             self.searching_since = now;
         }
     }
@@ -428,7 +424,7 @@ impl Station {
                 let was_unmet =
                     self.shared.registry.unmet_members().remove(peer.as_str()).is_some();
                 let forgotten = self.peer.node.forget_peer(time, &peer).max(was_unmet.into());
-                let forgotten = forgotten.max(self.sources.retire(peer.as_str()).into());
+                let forgotten = forgotten.max(self.peer.services.forget(peer.as_str()).into());
                 if forgotten > 0 {
                     log::warn!(%peer, forgotten, "peer forgotten by an operator");
                     self.expedite_view();
@@ -508,7 +504,7 @@ impl Station {
         // Timers change the state too, which a reader must see although no packet arrives.
         let stale = (read || self.view_stale).then(|| self.view_published_at + interval);
         let diagnostics = self.diagnostics.deadline(self.searching_since);
-        [stale, diagnostics, self.sources.deadline()].into_iter().flatten().min()
+        [stale, diagnostics, self.peer.services.findings_deadline()].into_iter().flatten().min()
     }
 
     pub(crate) fn is_view_due(&self, now: Instant) -> bool {

@@ -11,7 +11,6 @@ use weft_proto::spread::PathFault;
 use weft_proto::stream::OriginState;
 use weft_proto::time::Now;
 
-use super::sources::REPEATERS;
 use super::{Attachment, Station, Surroundings, silence};
 use crate::view::{
     Flushes, HorizonPolicy, HorizonStatus, Member, MemberState, Metrics, MulticastStatus,
@@ -38,10 +37,8 @@ impl Station {
             .members()
             .map(|(identity, state)| self.member(identity, state, surroundings))
             .collect();
-        let live = members.iter().filter(|member| member.state.is_live());
-        let older = live.clone().filter(|it| it.boot < self.peer.node.config().boot.0).count();
-        let facts = live.map(|member| (&*member.name, &member.facts));
-        for (key, value) in self.sources.update(now.at, older < REPEATERS, facts, &outdated) {
+        let (node, services) = (&self.peer.node, &mut self.peer.services);
+        for (key, value) in services.exchange_metadata(node, &members, &outdated, now.at) {
             surroundings.set_fact(&key, &value);
         }
         let (absent, metrics) = (self.absent_members(now), self.metrics(surroundings));

@@ -24,8 +24,9 @@ pub(crate) struct Disk {
     is_writing: bool,
 }
 
-/// An error from [`Disk::open`].
+/// The reason why a voter cannot start.
 pub(crate) enum OpenError {
+    Settings(String),
     Directory(DirectoryError),
     Thread(io::Error),
 }

@@ -13,6 +13,7 @@ use super::client::Client;
 use super::disk::{Disk, wall_us};
 use super::inbox::Inbox;
 use super::service::{EXTENSION_NAME, Service};
+use super::voter::VoterReport;
 use crate::extension::{Extension, ExtensionError, ExtensionTable};
 use crate::publish::{Membership, Publisher};
 use crate::registry::Registry;
@@ -98,10 +99,10 @@ impl Host {
         self.started.get()?.client.inbox.metrics()
     }
 
-    /// Returns a function that reads the metrics without keeping the peer in the mesh.
-    pub(crate) fn metrics_reader(&self) -> impl Fn() -> Option<Metrics> + use<> {
+    /// Returns a function that reports on the voter without keeping the peer in the mesh.
+    pub(crate) fn voter_reporter(&self) -> impl Fn() -> Option<VoterReport> + use<> {
         let inbox = Arc::clone(&self.client().inbox);
-        move || inbox.metrics()
+        move || VoterReport::new(inbox.metrics()?)
     }
 
     /// Hands over the leadership, finishes releases and stops the service.

@@ -54,6 +54,7 @@ mod service;
 mod slot;
 mod txn;
 mod values;
+mod voter;
 
 pub use weft_strong::{
     BackupFile, DirectoryError, Error, Holder, Metrics, Outage, Recovered, Role, Status, Usage,
@@ -61,8 +62,8 @@ pub use weft_strong::{
 };
 
 pub use self::client::{Call, Client};
+pub(crate) use self::disk::OpenError;
 pub use self::disk::recover;
-pub(crate) use self::disk::{Disk, OpenError};
 pub use self::election::{Election, Observer};
 #[cfg(feature = "sim")]
 pub(crate) use self::host::Launcher;
@@ -73,6 +74,7 @@ pub use self::lock::{Lock, LockGuard};
 pub(crate) use self::service::Service;
 pub use self::txn::{Compare, Op, OpResult, Txn, TxnResult};
 pub use self::values::{Strong, StrongBuilder, Versioned};
+pub(crate) use self::voter::VoterSettings;
 
 /// The untyped requests and replies of [`Client::call`], for servers that forward them.
 pub mod raw {

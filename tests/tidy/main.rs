@@ -7,6 +7,7 @@
 //!
 //! Clippy checks the remaining conventions; see the lint tables in the workspace's `Cargo.toml`.
 
+mod boundary;
 mod conventions;
 mod graph;
 mod layers;
@@ -15,15 +16,23 @@ mod source;
 
 use std::sync::LazyLock;
 
+use boundary::Boundary;
 use conventions::Ban;
 use conventions::Pattern::{Paths, Word};
 use graph::Graph;
 use layers::{Layer, layer};
 use source::Source;
 
+/// The services of `weft-mesh`, the modules on top of them, and the one file through which the core
+/// may use them. Every other module is the core.
+const SERVICES: &[&str] = &["replicated", "channel", "extension", "strong", "sources", "region"];
+const ON_TOP: &[&str] =
+    &["service_api", "presets", "hostile", "sim", "compat", "status", "root_aliases"];
+const BOUNDARY: &str = "services";
+
 fn library_layers() -> Vec<Layer> {
     /// The caching logic, which the event loop and the simulator both drive.
-    const CORE: &[&str] = &[
+    const CACHING: &[&str] = &[
         "types",
         "snapshot",
         "publish",
@@ -34,13 +43,11 @@ fn library_layers() -> Vec<Layer> {
         "ops",
         "cache",
         "loading",
-        "replicated",
-        "channel",
-        "extension",
-        "strong",
     ];
     const DRIVER: &[&str] = &["net", "directory", "view", "broker", "watch"];
-    let core_and = |modules: &[&'static str]| [&["bugs", "finding"], CORE, modules].concat();
+    let caching_and =
+        |modules: &[&'static str]| [&["bugs", "finding", BOUNDARY], CACHING, modules].concat();
+    let services_and = |modules: &[&'static str]| caching_and(&[SERVICES, modules].concat());
 
     let mut order = vec![
         layer("bugs"),
@@ -59,18 +66,24 @@ fn library_layers() -> Vec<Layer> {
         layer("seeds").only(&["text", "file", "log"]),
         layer("runtime").only(&["net"]),
     ];
-    order.extend(CORE.iter().map(|name| layer(name).except(DRIVER)));
+    order.extend(CACHING.iter().map(|name| layer(name).except(DRIVER)));
+    order.extend(
+        ["replicated", "channel", "extension", "strong"].map(|it| layer(it).except(DRIVER)),
+    );
     order.extend([
+        layer("sources").only(&["finding", "file", "log", "snapshot"]),
+        layer(BOUNDARY).only(&services_and(&["view"])),
         layer("setting").only(&["text", "file", "view", "seeds", "types"]),
-        layer("peer").only(&core_and(&["log", "trace"])),
-        layer("station").only(&core_and(&[
+        layer("peer").only(&caching_and(&["log", "trace"])),
+        layer("station").only(&caching_and(&[
             "reserved", "log", "text", "view", "watch", "seeds", "runtime", "peer",
         ])),
         layer("run").except(&["trace"]),
         layer("inspect").except(&["trace"]),
         layer("mesh").except(&["text", "file", "trace", "peer"]),
-        layer("presets").only(&core_and(&["run", "mesh"])),
-        layer("region").only(&core_and(&[
+        layer("service_api").only(&services_and(&["mesh"])),
+        layer("presets").only(&services_and(&["run", "mesh"])),
+        layer("region").only(&services_and(&[
             "reserved",
             "text",
             "file",
@@ -83,12 +96,11 @@ fn library_layers() -> Vec<Layer> {
             "inspect",
             "mesh",
         ])),
-        layer("hostile").only(&core_and(&["directory", "region"])),
-        layer("sim").only(&core_and(&[
+        layer("hostile").only(&services_and(&["directory"])),
+        layer("sim").only(&services_and(&[
             "view", "watch", "seeds", "runtime", "peer", "station", "run", "inspect", "mesh",
-            "region",
         ])),
-        layer("compat").only(&core_and(&["view", "mesh", "sim"])),
+        layer("compat").only(&services_and(&["view", "mesh", "sim"])),
         // These only re-export.
         layer("codec"),
         layer("invalidation"),
@@ -254,6 +266,7 @@ const ALL: &[&str] = &[
 /// The services that run in virtual time.
 const SIMULATED_SERVICES: &[&str] = &[
     "src/station",
+    "src/sources",
     "src/inspect",
     "src/loading",
     "src/mesh",
@@ -432,6 +445,17 @@ fn assert_layered(root: &str, order: &[Layer]) {
 #[test]
 fn library_is_layered() {
     assert_layered("src", &library_layers());
+}
+
+#[test]
+fn core_reaches_services_only_through_the_boundary() {
+    let boundary = Boundary {
+        file: BOUNDARY,
+        services: SERVICES,
+        exempt: ON_TOP,
+        members: &["replicas", "extensions"],
+    };
+    assert_none(boundary.check(&source::read(&["src"]), "src"));
 }
 
 #[test]

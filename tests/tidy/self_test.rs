@@ -1,5 +1,6 @@
 //! Runs each rule on injected violations, and on similar code that it must accept.
 
+use crate::boundary::Boundary;
 use crate::conventions::{self, Pattern};
 use crate::graph::Graph;
 use crate::layers::{self, layer};
@@ -24,6 +25,16 @@ fn cycles(files: &[(&str, &str)]) -> Vec<String> {
     layers::check_cycles(&Graph::new(&source::parse(&[&parents, files].concat()), "src"))
 }
 
+/// Checks the boundary `mid` around the service `low`, if the file at `path` contains `code`.
+fn boundary(path: &str, code: &str) -> Vec<String> {
+    let root = ("src/lib.rs", "mod low; mod mid; mod high; mod top; pub use low::Replica;");
+    let low = ("src/low/mod.rs", "pub struct Replica; pub use other::Error;");
+    let mid = ("src/mid.rs", "pub type Alias = crate::low::Replica; fn f() { x.replicas }");
+    let rule =
+        Boundary { file: "mid", services: &["low"], exempt: &["top"], members: &["replicas"] };
+    rule.check(&source::parse(&[root, low, mid, (path, code)]), "src")
+}
+
 fn file(path: &str, code: &str) -> Source {
     source::parse(&[(path, code)]).remove(0)
 }
@@ -39,6 +50,22 @@ fn assert_one(violations: &[String], expected: &str) {
         matches!(violations, [violation] if violation.contains(expected)),
         "expected one violation containing {expected:?}, got {violations:?}"
     );
+}
+
+#[test]
+fn boundary_rejects_services_in_the_core() {
+    for code in [
+        "use crate::low::Replica;",
+        "use crate::Replica;",
+        "fn f(_: crate::low::Error) {}",
+        "fn f() { services.replicas.stop() }",
+        "fn f() { mesh.replicas().stop() }",
+        "fn f() { let Services { replicas, .. } = services; }",
+    ] {
+        assert_one(&boundary("src/high/a.rs", code), "call it through src/mid.rs");
+        assert_none(boundary("src/top.rs", code));
+    }
+    assert_none(boundary("src/high/a.rs", "fn f(replicas: crate::mid::Alias) {}"));
 }
 
 #[test]

@@ -23,6 +23,8 @@ pub(crate) struct Source {
     pub(crate) inner_allows: Vec<usize>,
     pub(crate) references: Vec<Reference>,
     pub(crate) definitions: Vec<Definition>,
+    /// The fields that it accesses or destructures, and the methods that it calls, with their lines.
+    pub(crate) members: Vec<(String, usize)>,
     /// Names of the `#[cfg(test)]` modules that this file declares.
     test_modules: Vec<String>,
 }
@@ -81,6 +83,7 @@ pub(crate) fn parse(files: &[(impl AsRef<str>, impl AsRef<str>)]) -> Vec<Source>
         if in_test_directory || test_modules.iter().any(|module| source.is_under(module)) {
             source.references.clear();
             source.definitions.clear();
+            source.members.clear();
         }
     }
     sources
@@ -253,6 +256,17 @@ impl Visit<'_> for Collector<'_> {
         let segments = path.segments.iter().map(|segment| segment.ident.to_string()).collect();
         self.add_reference(segments, None, line(&path.segments[0].ident));
         visit::visit_path(self, path);
+    }
+
+    fn visit_member(&mut self, member: &syn::Member) {
+        if let syn::Member::Named(name) = member {
+            self.source.members.push((name.to_string(), line(name)));
+        }
+    }
+
+    fn visit_expr_method_call(&mut self, call: &syn::ExprMethodCall) {
+        self.source.members.push((call.method.to_string(), line(&call.method)));
+        visit::visit_expr_method_call(self, call);
     }
 
     fn visit_macro(&mut self, invocation: &syn::Macro) {

@@ -10,24 +10,28 @@ use super::message::{
     Request, Sample,
 };
 use crate::inspect::source::is_internal;
-use crate::registry::AnyCache;
-use crate::replicated::{AuditedReplica, ReplicaTable};
+use crate::registry::{AnyCache, Registry};
+use crate::services::{AuditedReplica, ServiceTables};
 use crate::types::Digest;
 
 /// A page ends after this many steps through a sparse table, which take a few milliseconds.
 const STEPS_MAX: usize = 4_096;
 
 /// Answers `request`. A `Read` of a cache calls application code, which may block.
-pub(crate) fn respond(replicas: &ReplicaTable, generation: u64, request: &Request) -> Reply {
-    let registry = replicas.registry();
+pub(crate) fn respond(
+    registry: &Registry,
+    services: &ServiceTables,
+    generation: u64,
+    request: &Request,
+) -> Reply {
     // The horizon must be loaded before the lookups that it applies to.
     let horizon = registry.complete_horizon().proven().as_nanos();
     let now = registry.time().now().as_nanos();
     let mut reply = Reply { generation, now, horizon, ..Reply::default() };
-    let open = |name: &str| Audited::open(replicas, name).ok_or(Failure::Closed);
+    let open = |name: &str| Audited::open(registry, services, name).ok_or(Failure::Closed);
     let result = match request {
         Request::Namespaces { names } => {
-            offer(replicas, names, &mut reply);
+            offer(registry, services, names, &mut reply);
             Ok(())
         }
         Request::List { namespace, from } => {
@@ -47,9 +51,9 @@ pub(crate) fn respond(replicas: &ReplicaTable, generation: u64, request: &Reques
     Reply { failure: result.err(), ..reply }
 }
 
-fn offer(replicas: &ReplicaTable, names: &[String], reply: &mut Reply) {
-    let replicas_open: Vec<_> = AuditedReplica::all(replicas).collect();
-    for (name, cache) in replicas.registry().caches() {
+fn offer(registry: &Registry, services: &ServiceTables, names: &[String], reply: &mut Reply) {
+    let replicas_open: Vec<_> = services.audited_replicas().collect();
+    for (name, cache) in registry.caches() {
         let name = name.as_str();
         let is_wanted = if names.is_empty() {
             !is_internal(name)
@@ -77,9 +81,9 @@ struct Audited {
 }
 
 impl Audited {
-    fn open(replicas: &ReplicaTable, name: &str) -> Option<Self> {
-        let cache = replicas.registry().cache_named(name)?;
-        let replica = AuditedReplica::all(replicas).find(|replica| replica.name() == name);
+    fn open(registry: &Registry, services: &ServiceTables, name: &str) -> Option<Self> {
+        let cache = registry.cache_named(name)?;
+        let replica = services.audited_replicas().find(|replica| replica.name() == name);
         (replica.is_some() || cache.audit_scheme().is_some()).then_some(Self { cache, replica })
     }
 

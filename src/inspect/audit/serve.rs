@@ -27,14 +27,14 @@ pub(in crate::inspect) async fn answer(source: &Source, request: Request) -> Rep
             reply.ok().flatten().unwrap_or_else(stalled)
         }
         Request::Clock {} => clock(source, generation),
-        _ => respond(&source.replicas, generation, &request),
+        _ => respond(&source.registry, &source.services, generation, &request),
     }
 }
 
 /// Answers `Clock`. On a gateway, the horizon also covers the regions that it imports from.
 fn clock(source: &Source, generation: u64) -> Reply {
     let links = summary::build(source, summary::Request::default()).links;
-    let reply = respond(&source.replicas, generation, &Request::Clock {});
+    let reply = respond(&source.registry, &source.services, generation, &Request::Clock {});
     let imported = links.iter().filter(|link| link.imports && !is_lagging(link));
     let lag_ms = imported.filter_map(|link| link.lag_ms).max().unwrap_or(0);
     Reply {
@@ -52,9 +52,10 @@ fn clock(source: &Source, generation: u64) -> Reply {
 /// The thread holds the peer's only permit, so a function that never returns costs one thread.
 async fn read(source: &Source, generation: u64, request: Request) -> Option<Reply> {
     let permit = Arc::clone(&source.audit_permit).acquire_owned().await.ok()?;
-    let (replicas, (sender, reply)) = (Arc::clone(&source.replicas), oneshot::channel());
+    let (registry, services) = (Arc::clone(&source.registry), source.services.clone());
+    let (sender, reply) = oneshot::channel();
     let work = move || {
-        let reply = respond(&replicas, generation, &request);
+        let reply = respond(&registry, &services, generation, &request);
         drop(permit);
         // The receiver is gone after a timeout.
         let _ = sender.send(reply);

@@ -22,17 +22,16 @@ use super::Mesh;
 use super::plan::Plan;
 use super::profile::Profile;
 use super::readiness::Readiness;
-#[cfg(feature = "strong")]
-use super::strong::VoterSettings;
 use crate::broker::{Broker, DynBroker};
 use crate::cache::resume_from;
 use crate::inspect::Service;
 use crate::net::AdvertiseError;
 use crate::registry::Registry;
-use crate::replicated::ReplicaTable;
-use crate::run::{self, Multicast, Settings, SourceFile, StartError, random_bytes};
+use crate::run::{self, Multicast, Settings, StartError, random_bytes};
 use crate::runtime::Runtime;
 use crate::seeds::Seed;
+#[cfg(feature = "strong")]
+use crate::services::VoterSettings;
 use crate::setting::variables::InvalidSetting;
 use crate::station::Capacities;
 use crate::types::{FailureDetector, MeshTiers, Scope, Scopes, Tier};
@@ -706,21 +705,22 @@ impl MeshBuilder {
     async fn start_peer(self, cluster: ClusterName, profile: Profile) -> Result<Mesh, StartError> {
         if self.standalone {
             let registry = Registry::new(Horizon::alone());
-            let replicas = self.replicas(registry.with_time(self.time.clone().unwrap_or_default()));
-            return Ok(Mesh::from_parts(None, replicas, cluster, profile, Readiness::default()));
+            let registry =
+                self.configure(registry.with_time(self.time.clone().unwrap_or_default()));
+            return Ok(Mesh::from_parts(None, registry, cluster, profile, Readiness::default()));
         }
         let plan = self.plan(cluster, profile, Registry::networked())?;
-        let diagnostics = Service::register(plan.replicas.registry());
+        let diagnostics = Service::register(&plan.registry);
         let (running, tasks) =
-            run::start(plan.settings.clone(), Arc::clone(&plan.replicas)).await?;
+            run::start(plan.settings.clone(), Arc::clone(&plan.registry)).await?;
         let mesh = plan.into_mesh(running);
         mesh.serve_diagnostics(diagnostics, &Runtime::tokio(Some(tasks)));
         Ok(mesh)
     }
 
-    fn replicas(&self, mut registry: Registry) -> Arc<ReplicaTable> {
+    fn configure(&self, mut registry: Registry) -> Arc<Registry> {
         (registry.scopes, registry.tiers) = (Scopes::new(self.scopes.clone()), self.tiers);
-        ReplicaTable::new(Arc::new(registry))
+        Arc::new(registry)
     }
 
     fn plan(
@@ -729,14 +729,13 @@ impl MeshBuilder {
         profile: Profile,
         registry: Registry,
     ) -> Result<Plan, StartError> {
-        let (replicas, health_rules) = (self.replicas(registry), self.health_rules);
-        let registry = replicas.registry();
+        let (registry, health_rules) = (self.configure(registry), self.health_rules);
         let resume = resume_from(registry.resumption(), &self.resume, &cluster.key_hasher());
         // Resuming from no positions fetches every stream from its start.
         let resume = resume.or_else(|| self.fetch_log.then(Default::default));
-        let mut settings = self.settings(cluster.clone(), &profile, registry)?;
+        let mut settings = self.settings(cluster.clone(), &profile, &registry)?;
         settings.node.resume = resume;
-        Ok(Plan { settings, replicas, cluster, profile, health_rules })
+        Ok(Plan { settings, registry, cluster, profile, health_rules })
     }
 
     /// Validates the settings of a simulated peer.
@@ -883,8 +882,6 @@ impl MeshBuilder {
         ];
         metadata.extend(self.metadata);
         let name = PeerName::new(&profile.name)?;
-        let source_files =
-            self.source_dirs.iter().map(|it| SourceFile::new(it, &cluster)).collect();
         // The address and generation are placeholders, which are replaced at startup.
         let node = NodeConfig {
             keys,
@@ -919,7 +916,7 @@ impl MeshBuilder {
             socket_buffer: check_range("socket_buffer", self.socket_buffer, 4_096, 1 << 30)?,
             portable: self.portable,
             metadata,
-            source_files,
+            source_dirs: self.source_dirs,
         })
     }
 }

@@ -127,7 +127,7 @@ async fn can_write_agrees_with_writing() {
 async fn extension_reports_a_namespace_that_it_cannot_follow() {
     let mesh = peer().start().await.unwrap();
     let carts = mesh.replicated("carts", Raw).causal().open().await.unwrap();
-    let mut extension = mesh.extension("test", Waker::noop().clone()).unwrap();
+    let mut extension = mesh.extension("test", std::task::Waker::noop().clone()).unwrap();
     assert!(extension.try_follow(&carts).unwrap_err().to_string().contains("last-writer-wins"));
 }
 

@@ -12,6 +12,8 @@ use std::io;
 use futures_util::FutureExt as _;
 
 use super::*;
+use crate::replicated::{ReplicatedBuilder, ReplicatedError};
+use crate::types::Codec;
 
 /// A deadline that only a failing test reaches.
 const DEADLINE: Duration = Duration::from_secs(60);

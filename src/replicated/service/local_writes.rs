@@ -9,10 +9,8 @@ use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::Record;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
-use super::{
-    FRAGMENTS_PER_ITERATION, FragmentedWrite, InFlightWrite, OpenBatch, Published, ReplicaService,
-};
-use crate::publish::{Change, Outgoing, WriteOutcome};
+use super::{FRAGMENTS_PER_ITERATION, FragmentedWrite, InFlightWrite, OpenBatch, ReplicaService};
+use crate::publish::{Change, Outgoing, Published, WriteOutcome};
 use crate::replicated::causal::counters_in;
 use crate::replicated::message::remaining_ttl_ms;
 use crate::replicated::replica::Replica;

@@ -90,18 +90,6 @@ const CATCH_UP_DURATION: Duration = Duration::from_secs(1);
 /// A longer interval between two iterations of the event loop means that it was suspended.
 const SUSPENDED_AFTER: Duration = Duration::from_secs(1);
 
-/// The outcome of publishing a write from the publish queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Published {
-    /// This many records were published. A rejected write has none.
-    Records(usize),
-    /// [`ReplicaService::publish_fragments`] publishes the write later, with a sequence number for
-    /// each fragment.
-    Fragments,
-    /// [`ReplicaService::publish_batch`] publishes the records of the write.
-    Batch,
-}
-
 /// Drives all open replicas of a peer from the event loop.
 pub(crate) struct ReplicaService {
     table: Arc<ReplicaTable>,

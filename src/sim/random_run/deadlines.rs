@@ -84,7 +84,7 @@ impl Run {
         for value in self.expiring.values.values_mut() {
             value.writer = value.writer.filter(|&(writer, _)| writer != peer);
         }
-        let switches = &mut self.sim.processes[peer.0].station.peer.replicas.bugs;
+        let switches = &mut self.sim.processes[peer.0].station.peer.services.replicas.bugs;
         switches.add(Bug::DeadlinesUnverified, self.expiring.has_injected_bug);
         let replica = self.sim.replicated(peer, NAMESPACE, LIMIT_BYTES);
         self.expiring.replicas.insert(peer, replica);

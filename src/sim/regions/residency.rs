@@ -83,7 +83,7 @@ impl Region {
         if !listed.is_used() {
             return;
         }
-        let bugs = &mut self.sim.processes[peer.0].station.peer.replicas.bugs;
+        let bugs = &mut self.sim.processes[peer.0].station.peer.services.replicas.bugs;
         bugs.add(Bug::IgnoresOtherLists, self.config.other_lists_ignored);
         let open = |mut builder: ReplicatedBuilder<_>| {
             builder.bugs.add(Bug::OpensAnywhere, true);

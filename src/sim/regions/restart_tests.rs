@@ -34,7 +34,7 @@ fn restart_region(trusts_own_region: bool) -> World {
         world.write_cart(2, |replica| replica.set(key, &vec![100]));
     }
     for process in &mut world.regions[TO].sim.processes {
-        process.station.peer.replicas.bugs.add(Bug::TrustsOwnRegion, trusts_own_region);
+        process.station.peer.services.replicas.bugs.add(Bug::TrustsOwnRegion, trusts_own_region);
     }
     world.reopen_carts(TO, |builder| builder);
     world.write_remote_cart(1, |replica| replica.set("counter", &vec![1]));

@@ -178,7 +178,7 @@ impl Fleet {
             (options.calendar_wrong, snapshot.as_ref().and_then(|it| it.file_name()));
         self.log.push(format!("{host} starts: {trouble:?}, clock {clock:?}, snapshot {file:?}"));
         let peer = self.sim.start_with(options);
-        self.sim.processes[peer.0].station.peer.replicas.bugs = self.bugs;
+        self.sim.processes[peer.0].station.peer.services.replicas.bugs = self.bugs;
         if trouble == Trouble::TooFewMembers {
             self.sim.set_min_members(peer, self.size + 1);
         }

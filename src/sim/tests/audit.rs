@@ -69,17 +69,17 @@ fn audit(
 fn inject(sim: &mut Sim, peer: PeerAt, bug: Bug) {
     let (runtime, generation) = (sim.mesh(peer).runtime().clone(), sim.node(peer).origin().boot.0);
     let process = &sim.processes[peer.0];
-    let replicas = Arc::downgrade(&process.station.shared.replicas);
+    let shared = Arc::downgrade(&process.station.shared);
     process.registry.rpc().register(RPC, move |call| {
-        let replicas = replicas.upgrade().expect("the peer is running");
+        let shared = shared.upgrade().expect("the peer is running");
         runtime.spawn(async move {
             let request = rmp_serde::from_slice(call.bytes()).expect("a valid request");
-            let mut reply = respond(&replicas, generation, &request);
+            let mut reply = respond(&shared.registry, &shared.services, generation, &request);
             let copies = reply.copies.iter_mut().flatten();
             match bug {
                 Bug::IgnoresHorizon => reply.horizon = u64::MAX,
                 Bug::TrustsPartialHorizon => {
-                    reply.horizon = replicas.registry().horizon().proven().as_nanos();
+                    reply.horizon = shared.registry.horizon().proven().as_nanos();
                 }
                 Bug::IgnoresReloads => copies.for_each(|copy| copy.entry = 0),
                 Bug::IgnoresPartialInvalidations => reply.partial_invalidation_at = None,
@@ -328,7 +328,7 @@ fn audit_finds_corrupted_bytes_in_a_replica_under_writes() {
     for (key, &peer) in &corrupted {
         let process = &sim.processes[peers[peer].0];
         let hash = process.station.peer.node.config().cluster.key_hasher().hash(key.as_bytes());
-        AuditedReplica::all(&process.station.shared.replicas)
+        AuditedReplica::all(&process.station.shared.services.replicas)
             .for_each(|replica| replica.corrupt(hash, key.as_bytes()));
     }
     sim.links_mut().loss = 0.05;
@@ -348,7 +348,7 @@ fn audit_finds_a_value_that_one_replica_lacks_while_others_come_and_go() {
     set(&mut sim, peers[0], &replicas[0], "lost", "0");
     sim.run_for(SECOND);
     let hash = sim.node(peers[1]).config().cluster.key_hasher().hash(b"lost");
-    AuditedReplica::all(&sim.processes[peers[1].0].station.shared.replicas)
+    AuditedReplica::all(&sim.processes[peers[1].0].station.shared.services.replicas)
         .for_each(|it| it.corrupt(hash, b"misfiled"));
     sim.links_mut().loss = 0.05;
     let mut rng = Draw::new(1);
@@ -365,7 +365,8 @@ fn audit_finds_a_value_that_one_replica_lacks_while_others_come_and_go() {
 fn audit_responder_rejects_requests_beyond_its_limits() {
     let fleet = Fleet::new(1);
     assert!(fleet.caches[0].reserve([b'k'; 1_025]).fill(0));
-    let ask = |request| respond(&fleet.sim.processes[0].station.shared.replicas, 1, &request);
+    let shared = &fleet.sim.processes[0].station.shared;
+    let ask = |request| respond(&shared.registry, &shared.services, 1, &request);
     let namespace = || "users".to_owned();
     let list = |from| ask(Request::List { namespace: namespace(), from });
     let Reply { keys, next, failure, .. } = list(Position::Cursor(u64::MAX));

@@ -111,7 +111,7 @@ fn leaving_peer_publishes_its_whole_batch() {
 fn premature_acks(has_bug: bool) -> usize {
     let mut sim = Sim::new(1);
     let [a, b] = ["a", "b"].map(|name| sim.start(name));
-    sim.processes[a.0].station.peer.replicas.bugs.add(Bug::AcksCoverLastRecord, has_bug);
+    sim.processes[a.0].station.peer.services.replicas.bugs.add(Bug::AcksCoverLastRecord, has_bug);
     let replicas = [a, b].map(|peer| sim.replicated(peer, "carts", 64 << 20));
     let is_ready =
         |replica: &Replicated<_>| replica.state().is_whole && replica.state().holders == 1;

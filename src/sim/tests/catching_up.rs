@@ -43,7 +43,7 @@ fn restart_fetches_about_what_it_missed() {
     let mut restart = |loss, bug: Option<Bug>| {
         sim.links_mut().loss = loss;
         let (before, peer) = (sim.bytes_of(sim.host(a)), sim.start("b"));
-        let bugs = &mut sim.processes[peer.0].station.peer.replicas.bugs;
+        let bugs = &mut sim.processes[peer.0].station.peer.services.replicas.bugs;
         bug.into_iter().for_each(|bug| bugs.add(bug, true));
         let copy = sim.replicated_from(peer, "carts", 64 << 20, &path).unwrap();
         sim.run_until("the replica opens", Duration::from_secs(60), |_| copy.state().is_whole);

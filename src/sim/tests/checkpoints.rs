@@ -43,7 +43,8 @@ fn saved(checkpoint: Checkpoint) -> Vec<u8> {
 }
 
 fn inject(sim: &mut Sim, peer: PeerAt, bug: Option<Bug>) {
-    bug.into_iter().for_each(|it| sim.processes[peer.0].station.peer.replicas.bugs.add(it, true));
+    bug.into_iter()
+        .for_each(|it| sim.processes[peer.0].station.peer.services.replicas.bugs.add(it, true));
 }
 
 /// Returns values that begin with `generation`, and that do not fit in the send window together.

@@ -144,7 +144,13 @@ fn miss_extension(outage: Duration, log_age: Option<Duration>, has_bug: bool) ->
     let mut sim = Sim::new(1);
     let peers = ["a", "b", "c"]
         .map(|name| sim.start_with(StartOptions { log_age, ..StartOptions::new(name) }));
-    sim.processes[peers[2].0].station.peer.replicas.bugs.add(Bug::ForgetsExpiredShares, has_bug);
+    sim.processes[peers[2].0]
+        .station
+        .peer
+        .services
+        .replicas
+        .bugs
+        .add(Bug::ForgetsExpiredShares, has_bug);
     let replicas = lists(&mut sim, peers);
     write(&mut sim, peers[0], replicas[0].set("all", &vec![1]).ttl(3 * SECOND)).unwrap();
     sim.run_for(SECOND);

@@ -154,7 +154,7 @@ fn list_after_presumed_end(adopts_unclosed: bool) -> Vec<u8> {
     sim.run_until("the stream ends", 300 * SECOND, |sim| !sim.node(peers[1]).tracks(origin));
     let restarted = sim.start("a");
     sim.run_for(60 * SECOND);
-    let bugs = &mut sim.processes[restarted.0].station.peer.replicas.bugs;
+    let bugs = &mut sim.processes[restarted.0].station.peer.services.replicas.bugs;
     bugs.add(Bug::AdoptsUnclosed, adopts_unclosed);
     let [list] = lists(&mut sim, [restarted]);
     sim.run_for(60 * SECOND);

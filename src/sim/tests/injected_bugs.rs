@@ -68,7 +68,7 @@ fn redelivered_write_is_ignored_after_tombstone_expires() {
         let (_, set) = notes.iter().find_map(Note::records).unwrap();
         let now = sim.time_at(b);
         let peer = &mut sim.processes[b.0].station.peer;
-        peer.replicas.apply_remote(&peer.node, slice::from_ref(set), now);
+        peer.services.replicas.apply_remote(&peer.node, slice::from_ref(set), now);
         second.is_empty()
     });
 }

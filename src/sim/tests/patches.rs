@@ -15,7 +15,7 @@ const STEP: Duration = Duration::from_millis(1);
 /// patch arrives. Returns whether both end up with the extension's last value.
 fn converges(appends: u8, bug: Option<Bug>) -> bool {
     let (mut sim, [a, b], replicas) = replicated_mesh(["a", "b"]);
-    let bugs = &mut sim.processes[b.0].station.peer.replicas.bugs;
+    let bugs = &mut sim.processes[b.0].station.peer.services.replicas.bugs;
     bug.into_iter().for_each(|bug| bugs.add(bug, true));
     let replicas = [a, b].map(|peer| sim.replicated(peer, "logs", replicas[0].state().limit));
     sim.run_for(5_000 * STEP);

@@ -41,7 +41,7 @@ impl Fleet {
         let options = StartOptions::new(format!("pod-{}", sim.hosts()));
         let (log_age, seeds) = (Some(5 * SECOND), Some(vec![0]));
         let peer = sim.start_with(StartOptions { log_age, seeds, ..options });
-        let bugs = &mut sim.processes[peer.0].station.peer.replicas.bugs;
+        let bugs = &mut sim.processes[peer.0].station.peer.services.replicas.bugs;
         self.bug.into_iter().for_each(|bug| bugs.add(bug, true));
         let carts = match snapshot {
             Some(path) => sim.replicated_from(peer, "carts", LIMIT, path).unwrap(),

@@ -427,7 +427,7 @@ fn redelivered_delete_removes_older_write_that_arrived_late() {
     let mut apply = |arrival: &Arrival| {
         let now = other.time_at(at);
         let peer = &mut other.processes[at.0].station.peer;
-        peer.replicas.apply_remote(&peer.node, std::slice::from_ref(arrival), now);
+        peer.services.replicas.apply_remote(&peer.node, std::slice::from_ref(arrival), now);
         other.run_for(80 * SECOND); // the tombstone expires
     };
     apply(&delete);

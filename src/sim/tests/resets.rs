@@ -50,7 +50,13 @@ fn wrong_items(seed: u64, ignores_resets: bool) -> Vec<u8> {
     let (mut sim, mut rng) = (Sim::new(seed), Draw::new(seed));
     let peers = ["a", "b", "c"].map(|name| sim.start(name));
     for peer in peers {
-        sim.processes[peer.0].station.peer.replicas.bugs.add(Bug::IgnoresResets, ignores_resets);
+        sim.processes[peer.0]
+            .station
+            .peer
+            .services
+            .replicas
+            .bugs
+            .add(Bug::IgnoresResets, ignores_resets);
     }
     let replicas = lists(&mut sim, peers);
     sim.links_mut().loss = 0.1;

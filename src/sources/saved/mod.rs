@@ -1,4 +1,4 @@
-//! Saves the [roster of sources](crate::station::sources) on the thread `weft-sources`, so that it
+//! Saves the [roster of sources](crate::sources) on the thread `weft-sources`, so that it
 //! outlasts a restart of all peers. A mesh without sources has neither the thread nor a file.
 
 mod file;
@@ -11,8 +11,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 pub(crate) use self::file::SourceFile;
-pub(super) use self::file::load;
-use crate::station::sources::{Entries, SAVE_FAILED, SAVED, SAVING};
+pub(crate) use self::file::load;
+use crate::sources::{Entries, SAVE_FAILED, SAVED, SAVING};
 
 /// How often the files are checked without a change. This retries a failed save, and repairs a file
 /// that was removed, or overwritten by another process's concurrent save.
@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The event loop's handle to the thread.
-pub(super) struct Saver {
+pub(crate) struct Saver {
     /// The thread does no I/O while it holds the lock.
     latest: Arc<Mutex<Latest>>,
     wake: SyncSender<()>,
@@ -35,7 +35,7 @@ struct Latest {
 }
 
 impl Saver {
-    pub(super) fn start(mut files: Vec<SourceFile>) -> io::Result<Self> {
+    pub(crate) fn start(mut files: Vec<SourceFile>) -> io::Result<Self> {
         let ((wake, woken), (running, finished)) = (mpsc::sync_channel(1), mpsc::sync_channel(0));
         let latest = Arc::new(Mutex::new(Latest { entries: Entries::new(), state: SAVING }));
         let saver = Self { latest: Arc::clone(&latest), wake, finished };
@@ -56,7 +56,7 @@ impl Saver {
     }
 
     /// Starts a save if the entries have changed. Returns the state of their save.
-    pub(super) fn submit(&self, entries: &Entries) -> &'static str {
+    pub(crate) fn submit(&self, entries: &Entries) -> &'static str {
         let mut latest = lock(&self.latest);
         if latest.entries != *entries {
             *latest = Latest { entries: entries.clone(), state: SAVING };
@@ -67,7 +67,7 @@ impl Saver {
     }
 
     /// Waits for the last submitted entries to be saved.
-    pub(super) fn finish(self) {
+    pub(crate) fn finish(self) {
         drop(self.wake);
         let _ = self.finished.recv_timeout(FINISH_TIMEOUT);
     }

@@ -8,7 +8,7 @@ use tempfile::tempdir;
 use weft_proto::id::{ClusterName, Label};
 
 use super::*;
-use crate::station::sources::entries::Entry;
+use crate::sources::entries::Entry;
 
 fn cluster() -> ClusterName {
     ClusterName::new("shop").unwrap()

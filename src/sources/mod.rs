@@ -10,7 +10,8 @@
 //! `STATE STAMP MAPPING LABEL`, with hexadecimal numbers. The highest stamp wins, and then a
 //! retirement.
 
-pub(crate) mod entries;
+mod entries;
+pub(crate) mod saved;
 #[cfg(test)]
 mod tests;
 
@@ -27,12 +28,14 @@ use crate::finding::{Finding, Severity, code};
 use crate::log;
 
 /// The oldest peers, which repeat entries. If all did, each would store a copy for every member.
-pub(super) const REPEATERS: usize = 8;
+pub(crate) const REPEATERS: usize = 8;
 /// The findings of each code, and the tables that one finding names.
 const LISTED_MAX: usize = 4;
 /// Allows for the restart of a follower, and for the news of one to reach a new peer.
 const GRACE: Duration = Duration::from_secs(10);
 
+/// Log filters may name this path, which releases have used.
+const LOG_TARGET: &str = "weft::station::sources";
 const KEY_PREFIX: &str = "weft.source.1.";
 /// Ends the key of a repeated entry, so that it does not replace that of a follower.
 const REPEAT_SUFFIX: &str = ".seen";
@@ -115,7 +118,7 @@ impl SourceRoster {
     /// Reads the names and metadata of the live members. Returns the entries for this peer to set.
     ///
     /// The metadata of the `outdated` members may be that of earlier processes with their names.
-    pub(super) fn update<'a>(
+    pub(crate) fn update<'a>(
         &mut self,
         now: Instant,
         is_repeater: bool,
@@ -180,7 +183,7 @@ impl SourceRoster {
     }
 
     /// Retires the tables without a follower that have this name. Returns whether there were any.
-    pub(super) fn retire(&mut self, name: &str) -> bool {
+    pub(crate) fn retire(&mut self, name: &str) -> bool {
         let mut is_known = false;
         for (key, entry) in &mut self.entries {
             if entry.name() == name && (entry.is_retired || self.report_at.contains_key(key)) {
@@ -191,12 +194,12 @@ impl SourceRoster {
         is_known
     }
 
-    pub(super) fn findings(&self) -> &[Finding] {
+    pub(crate) fn findings(&self) -> &[Finding] {
         &self.findings
     }
 
     /// Returns when the next finding is due.
-    pub(super) const fn deadline(&self) -> Option<Instant> {
+    pub(crate) const fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
@@ -230,7 +233,7 @@ impl SourceRoster {
         let findings = Vec::from_iter(unfollowed.chain(differences));
         for finding in findings.iter().filter(|it| !self.findings.contains(it)) {
             let warning = finding.to_string();
-            log::warn!("{warning}");
+            log::warn!(target: LOG_TARGET, "{warning}");
         }
         self.findings = findings;
     }
