@@ -77,7 +77,7 @@ impl Mesh {
     /// open fail with [`ReplicatedError::Unavailable`](crate::ReplicatedError::Unavailable).
     #[must_use]
     pub fn replica_refusal(&self) -> Option<String> {
-        self.parts().0.refusal.load().as_deref().map(ToString::to_string)
+        self.parts().0.reports.refusal.load().as_deref().map(ToString::to_string)
     }
 
     pub(crate) fn replicas(&self) -> &Arc<ReplicaTable> {

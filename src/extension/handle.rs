@@ -192,7 +192,7 @@ impl Extension {
         drop(inbox);
         update.is_recovering = self.is_recovering || self.attached < self.followed.len();
         (update.horizon, update.is_outdated) = (self.horizon, self.is_outdated);
-        update.refusal = self.registry.refusal.load().as_deref().map(ToString::to_string);
+        update.refusal = self.registry.reports.refusal.load().as_deref().map(ToString::to_string);
         update.refusal =
             update.refusal.or_else(|| self.followed.iter().find_map(|it| it.0.refusal()));
         for Incoming { event, epoch, .. } in events {

@@ -102,11 +102,11 @@ impl Source {
             findings
                 .extend(warnings.iter().map(|text| Finding::from_warning(code, severity, text)));
         };
-        add(code::GATEWAY, Severity::Warning, &self.registry.gateway_warnings.load());
+        add(code::GATEWAY, Severity::Warning, &self.registry.reports.gateway_warnings.load());
         add(code::PROCESS, Severity::Warning, &self.registry.warnings());
         add(code::PROCESS, Severity::Warning, log::warning().as_slice());
         add(code::IGNORED_SETTINGS, Severity::Info, self.settings_warning.as_slice());
-        let (strong, now) = (self.registry.strong_findings.load(), self.runtime().now());
+        let (strong, now) = (self.registry.reports.strong_findings.load(), self.runtime().now());
         findings.extend(strong.iter().filter(|(due, _)| now >= *due).map(|(_, it)| it.clone()));
         // In a fork, the locks may be held forever.
         if self.publisher.is_here() && self.registry.mailbox().is_here() {

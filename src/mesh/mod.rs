@@ -433,7 +433,7 @@ impl Mesh {
             caches: self.inner.registry.stats(),
             figures: self.inner.registry.custom_metrics(),
             held: self.services().replicated_metrics(),
-            regions: self.inner.registry.region_traffic().clone().into_iter().collect(),
+            regions: self.inner.registry.reports.region_traffic().clone().into_iter().collect(),
             housekeeping_late: self.inner.registry.housekeeping_delay(),
             writes_in_doubt: self.inner.registry.writes_in_doubt() as u64,
             drop_panics: Registry::drop_panics(),

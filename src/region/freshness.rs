@@ -64,7 +64,7 @@ pub(crate) fn covers_region(registry: &Registry, min_members: usize) -> bool {
     let awaits_seeds = discovered.is_strict && !discovered.silent_seeds.is_empty();
     has_members
         && !awaits_seeds
-        && registry.unmet_members().is_empty()
+        && registry.reports.unmet_members().is_empty()
         && proven > discovered.last_met_at.unwrap_or(BootTime::NEVER)
 }
 

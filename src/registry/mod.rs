@@ -26,9 +26,9 @@ mod open_writes;
 mod record;
 mod repeat_timer;
 mod repeats;
+mod reports;
 mod resumption;
 mod timers;
-mod unadmitted;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -37,9 +37,7 @@ use std::fmt;
 use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
-};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -64,14 +62,14 @@ pub(crate) use self::namespace::NamespaceRef;
 pub(crate) use self::open_writes::{Listed, OpenWrites};
 pub(crate) use self::record::Record;
 pub(crate) use self::repeats::{Repeats, SLOT as REPEAT_SLOT};
+use self::reports::ServiceReports;
+pub(crate) use self::reports::Unadmitted;
 pub(crate) use self::resumption::{Resumption, State};
 use self::timers::Timers;
-pub(crate) use self::unadmitted::Unadmitted;
 use crate::bugs::StalenessBug;
-use crate::finding::{Finding, Refusals};
+use crate::finding::Refusals;
 use crate::key_trace::KeyTraces;
 use crate::mailbox::Mailbox;
-use crate::region_traffic::RegionTraffic;
 use crate::rpc::Handlers;
 use crate::runtime::Runtime;
 use crate::types::{CacheError, Figure, MeshTiers, NAMESPACES_MAX, NamespaceError, Scopes};
@@ -116,18 +114,10 @@ pub(crate) struct Registry {
     pub(crate) key_requests: Arc<KeyRequests>,
     /// Whether the member list may be incomplete.
     pub(crate) discovered: ArcSwap<Discovered>,
-    unmet_members: Mutex<BTreeMap<String, u64>>,
     /// The text of the finding `alone`, while this peer has it.
     pub(crate) isolation: ArcSwapOption<String>,
-    /// The findings of strong mode, each with the time from which it is reported.
-    pub(crate) strong_findings: ArcSwap<Vec<(std::time::Instant, Finding)>>,
     pub(crate) refusals: Refusals,
-    /// Why this peer does not serve replicated values, if it does not.
-    pub(crate) refusal: ArcSwapOption<Unadmitted>,
-    /// The current warnings of this peer's gateway, if it runs one.
-    pub(crate) gateway_warnings: ArcSwap<Vec<String>>,
-    /// The counters of this peer's gateway, with one entry per configured link.
-    region_traffic: Mutex<BTreeMap<String, RegionTraffic>>,
+    pub(crate) reports: ServiceReports,
     /// `None` if the simulator drives housekeeping.
     housekeeper: Option<Housekeeper>,
     doubts: Mutex<Doubts>,
@@ -163,12 +153,8 @@ impl Registry {
             key_requests: Arc::default(),
             discovered: ArcSwap::default(),
             isolation: ArcSwapOption::empty(),
-            strong_findings: ArcSwap::default(),
             refusals: Refusals::default(),
-            unmet_members: Mutex::default(),
-            refusal: ArcSwapOption::empty(),
-            gateway_warnings: ArcSwap::default(),
-            region_traffic: Mutex::default(),
+            reports: ServiceReports::default(),
             housekeeper: Some(Housekeeper::new()),
             doubts: Mutex::default(),
             timers: Mutex::default(),
@@ -225,10 +211,6 @@ impl Registry {
 
     pub(crate) fn time(&self) -> TimeSource {
         self.time.clone()
-    }
-
-    pub(crate) fn region_traffic(&self) -> MutexGuard<'_, BTreeMap<String, RegionTraffic>> {
-        self.region_traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the freshness horizon of this mesh's caches.
@@ -326,12 +308,6 @@ impl Registry {
             ));
         }
         warnings
-    }
-
-    /// Locks the names and generations of the members that this peer's gateway knew before its restart,
-    /// and still waits for.
-    pub(crate) fn unmet_members(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.unmet_members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a refused request. See [`Inspector::refused`](crate::inspect::Inspector::refused).

@@ -241,7 +241,7 @@ impl ReplicaGuard {
         if let Some(reason) = self.shared.refusal() {
             return Err(ReplicatedError::Unavailable(reason));
         }
-        match &*self.registry().refusal.load() {
+        match &*self.registry().reports.refusal.load() {
             Some(reason) => Err(ReplicatedError::Unavailable(reason.to_string())),
             None => Ok(()),
         }
@@ -438,7 +438,7 @@ impl ReplicaTable {
             all
         };
         let all = self.all();
-        let refusal = match self.registry.refusal.load().as_deref() {
+        let refusal = match self.registry.reports.refusal.load().as_deref() {
             Some(Unadmitted::ShutOut(finding)) if !all.is_empty() => Some(finding.clone()),
             _ => None,
         };
@@ -454,7 +454,7 @@ impl ReplicaTable {
             )
         };
         let mut copying = self.all().into_iter().filter(is_copying);
-        let first = copying.next().filter(|_| self.registry.refusal.load().is_none())?;
+        let first = copying.next().filter(|_| self.registry.reports.refusal.load().is_none())?;
         let others = match copying.count() {
             0 => String::new(),
             count => format!(", like {count} more"),

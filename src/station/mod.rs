@@ -422,7 +422,7 @@ impl Station {
             Command::Panic => panic!("panic injected by a test"),
             Command::Forget(peer, reply) => {
                 let was_unmet =
-                    self.shared.registry.unmet_members().remove(peer.as_str()).is_some();
+                    self.shared.registry.reports.unmet_members().remove(peer.as_str()).is_some();
                 let forgotten = self.peer.node.forget_peer(time, &peer).max(was_unmet.into());
                 let forgotten = forgotten.max(self.peer.services.forget(peer.as_str()).into());
                 if forgotten > 0 {

@@ -12,14 +12,14 @@ use crate::registry::Registry;
 /// Replaces the findings of strong mode. One that continues keeps the time at which it is due, even
 /// if its explanation changes.
 pub(super) fn publish(faults: &[Fault], registry: &Registry) {
-    let (known, now) = (registry.strong_findings.load(), registry.runtime.now());
+    let (known, now) = (registry.reports.strong_findings.load(), registry.runtime.now());
     let findings = faults.iter().map(|fault| {
         let (due, finding) = describe(fault, now);
         let same =
             known.iter().find(|(_, it)| (&it.code, &it.peer) == (&finding.code, &finding.peer));
         (same.map_or(due, |&(due, _)| due), finding)
     });
-    registry.strong_findings.store(Arc::new(findings.collect()));
+    registry.reports.strong_findings.store(Arc::new(findings.collect()));
 }
 
 fn describe(fault: &Fault, now: Instant) -> (Instant, Finding) {

@@ -116,7 +116,7 @@ impl Inner {
         };
         // The available policy leaves out absent members in any case.
         if self.mesh.horizon().policy == HorizonPolicy::Strict {
-            *self.importer.registry.unmet_members() = contents.members;
+            *self.importer.registry.reports.unmet_members() = contents.members;
         }
         let shared = &self.importer.shared;
         for (region, checkpoint) in contents.checkpoints {
@@ -134,10 +134,10 @@ impl Inner {
         while let Some(view) = self.mesh.view().filter(|_| self.mesh.is_running()) {
             // An earlier horizon does not cover what those members had already published.
             if let Some((_, names)) = met.take_if(|(at, _)| registry.horizon().proven() > *at) {
-                registry.unmet_members().retain(|name, _| !names.contains(name));
+                registry.reports.unmet_members().retain(|name, _| !names.contains(name));
             }
             met.get_or_insert_with(|| {
-                (registry.time().now(), accounted_for(&registry.unmet_members(), &view))
+                (registry.time().now(), accounted_for(&registry.reports.unmet_members(), &view))
             });
             let (text, memory) = (self.contents(&view).format(&self.header()), Arc::clone(&memory));
             // The write is repeated in the next round if another is running or no thread starts.
@@ -155,7 +155,7 @@ impl Inner {
         let may_publish = view.members.iter().zip(&view.paths.members).filter(|(member, path)| {
             !member.is_self && member.state != MemberState::Left && !path.is_forgotten
         });
-        let mut members = self.importer.registry.unmet_members().clone();
+        let mut members = self.importer.registry.reports.unmet_members().clone();
         // The horizon waits for a down member for longer than the member list has it.
         members.extend(view.absent.values().map(|name| (name.clone(), 0)));
         members.extend(may_publish.map(|(member, _)| (member.name.clone(), member.boot)));

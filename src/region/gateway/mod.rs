@@ -359,7 +359,7 @@ impl GatewayBuilder {
         let shared = SharedState::open(&mesh).await?;
         let (registry, publisher) = mesh.parts();
         for region in keys.keys() {
-            registry.region_traffic().entry(region.clone()).or_default();
+            registry.reports.region_traffic().entry(region.clone()).or_default();
         }
         let mut carried =
             CarriedNamespaces::new(local_region.clone(), carries, publisher.hasher().clone());

@@ -146,7 +146,7 @@ impl Inner {
             || discovered.is_meeting_members
         {
             let laggards = silent
-                .chain(registry.unmet_members().keys().cloned())
+                .chain(registry.reports.unmet_members().keys().cloned())
                 .take(LISTED_PEERS_MAX)
                 .collect();
             return Some(Progress { laggards, ..Progress::at(Stage::Imported) });

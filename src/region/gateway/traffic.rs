@@ -13,11 +13,12 @@ use crate::region_traffic::RegionTraffic;
 impl Inner {
     /// Returns the counters of `region`, if it is linked.
     pub(super) fn traffic(&self, region: &str) -> Option<RegionTraffic> {
-        self.importer.registry.region_traffic().get(region).copied()
+        self.importer.registry.reports.region_traffic().get(region).copied()
     }
 
     pub(super) fn add_traffic(&self, region: &Label, traffic: RegionTraffic) {
-        if let Some(sum) = self.importer.registry.region_traffic().get_mut(region.as_str()) {
+        if let Some(sum) = self.importer.registry.reports.region_traffic().get_mut(region.as_str())
+        {
             *sum += traffic;
         }
     }

@@ -24,7 +24,7 @@ struct WarningsGuard<'a>(&'a Registry);
 
 impl Drop for WarningsGuard<'_> {
     fn drop(&mut self) {
-        self.0.gateway_warnings.store(Arc::default());
+        self.0.reports.gateway_warnings.store(Arc::default());
     }
 }
 
@@ -42,7 +42,7 @@ impl Inner {
             first_seen = self.problems().into_iter().map(with_start).collect();
             let lasting = first_seen.iter().filter(|(_, start)| now >= **start + WARN_AFTER);
             let lasting: Arc<Vec<_>> = Arc::new(lasting.map(|(text, _)| text.clone()).collect());
-            let previous = guard.0.gateway_warnings.swap(Arc::clone(&lasting));
+            let previous = guard.0.reports.gateway_warnings.swap(Arc::clone(&lasting));
             for warning in lasting.iter().filter(|warning| !previous.contains(warning)) {
                 let warning = warning.clone();
                 log::warn!("{warning}");
@@ -80,7 +80,8 @@ impl Inner {
                  {WITHHELD}; restore the connection, or lower its minimum"
             ));
         }
-        let unmet = Vec::from_iter(registry.unmet_members().keys().take(8).cloned()).join(", ");
+        let unmet =
+            Vec::from_iter(registry.reports.unmet_members().keys().take(8).cloned()).join(", ");
         if !unmet.is_empty() {
             return Some(format!(
                 "members from before this gateway's restart are missing ({unmet}), so {WITHHELD}; \

@@ -225,7 +225,7 @@ impl ReplicaService {
         if let Some(reason) = refusal.clone().filter(|_| is_news) {
             log::warn!("not serving replicated values: {reason}");
         }
-        registry.refusal.store(refusal.clone().map(Arc::new));
+        registry.reports.refusal.store(refusal.clone().map(Arc::new));
         self.update_all(|replica| replica.set_admitted(refusal.is_none(), now.at));
         self.refusal = refusal;
     }
