@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Generates the manual's references and its web site.
 #
-#   scripts/docs.sh reference   rewrites the reference tables and the OpenAPI document from the code
+#   scripts/docs.sh reference   rewrites the reference tables, the OpenAPI document and the list of
+#                               public Rust names from the code
 #   scripts/docs.sh site        builds target/site with mdBook, and checks its links
 #
 # The site needs mdbook, mdbook-mermaid and lychee, which scripts/install-tools.sh installs.
@@ -13,6 +14,7 @@ source scripts/lib/steps.sh
 
 reference() {
   UPDATE_REFERENCE=1 run_tests -p weft-agent --lib reference_is_current -- --test-threads 1
+  UPDATE_REFERENCE=1 run_tests -p weft-tidy --test tidy reference_is_current
 }
 
 # linked PAGE: prints the path of each file that a page links to.

@@ -13,6 +13,7 @@ mod graph;
 mod layers;
 mod self_test;
 mod source;
+mod surface;
 
 use std::sync::LazyLock;
 

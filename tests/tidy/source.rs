@@ -280,7 +280,7 @@ impl Visit<'_> for Collector<'_> {
     }
 }
 
-fn attributes_and_name(item: &Item) -> (&[Attribute], Option<&Ident>) {
+pub(crate) fn attributes_and_name(item: &Item) -> (&[Attribute], Option<&Ident>) {
     match item {
         Item::Const(item) => (&item.attrs, Some(&item.ident)),
         Item::Enum(item) => (&item.attrs, Some(&item.ident)),
@@ -299,7 +299,7 @@ fn attributes_and_name(item: &Item) -> (&[Attribute], Option<&Ident>) {
 }
 
 /// Returns whether the attributes include `cfg(test)` or `cfg(all(test, ..))`.
-fn is_test_only(attributes: &[Attribute]) -> bool {
+pub(crate) fn is_test_only(attributes: &[Attribute]) -> bool {
     fn requires_test(meta: &Meta) -> bool {
         match meta {
             Meta::Path(path) => path.is_ident("test"),
