@@ -28,7 +28,7 @@ version=$(cargo pkgid weft-mesh | sed 's/.*[@#]//')
 mkdir "$scratch/packages"
 # The crates are in no registry, so the unpacked ones stand in for it.
 patches=()
-for crate in weft-proto weft-cache weft-strong weft-mesh weft-store weft-broker weft-resp weft-agent; do
+for crate in weft-{proto,cache,strong,mesh,store,broker,resp,demo,agent}; do
   tar -xzf "$CARGO_TARGET_DIR/package/$crate-$version.crate" -C "$scratch/packages"
   [ "$crate" = weft-agent ] || patches+=(--config "patch.crates-io.$crate.path='$scratch/packages/$crate-$version'")
 done

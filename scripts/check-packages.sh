@@ -20,7 +20,7 @@ cp -R tests/features tests/support "$scratch/tests"
 cp Cargo.lock "$scratch"
 version=$(cargo pkgid weft-mesh | sed 's/.*[@#]//')
 options=()
-for crate in weft-{proto,cache,strong,mesh,store,broker,resp,agent}; do
+for crate in weft-{proto,cache,strong,mesh,store,broker,resp,demo,agent}; do
   # Cargo detects changes by modification time, which is constant in a package.
   tar --touch -xzf "$scratch/target/package/$crate-$version.crate" -C "$scratch/crates"
   options+=(--config "patch.crates-io.$crate.path='$scratch/crates/$crate-$version'")

@@ -61,8 +61,10 @@ pub mod hostile;
     expect(dead_code, unused_imports, reason = "its clients are left out")
 )]
 mod http;
-#[cfg(feature = "cli")]
-pub mod journal;
 #[cfg(test)]
 mod reference;
 mod telemetry;
+
+#[cfg(feature = "cli")]
+#[doc(inline)]
+pub use weft_demo::journal;

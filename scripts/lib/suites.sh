@@ -164,7 +164,7 @@ build_benchmarks() {
   # Every package that has no other suite, so that a new one is tested by default.
   step "benchmarks: build" nextest_build benchmarks --workspace "${libraries[@]/--package/--exclude}" \
     "${server_libraries[@]/--package/--exclude}" \
-    --exclude=weft-{agent,bench-staleness,cache-interleaved,compat,manual,mesh,sim,tidy} --tests
+    --exclude=weft-{agent,bench-staleness,cache-interleaved,compat,demo,manual,mesh,sim,tidy} --tests
 }
 test_benchmarks() { step "benchmarks" nextest_run benchmarks 'all()'; }
 

@@ -166,7 +166,6 @@ fn cache_layers() -> Vec<Layer> {
 
 fn agent_layers() -> Vec<Layer> {
     vec![
-        layer("journal"),
         layer("telemetry").only(&[]),
         layer("http").only(&["telemetry"]),
         layer("admin").only(&["http"]),
@@ -293,7 +292,7 @@ const BANS: &[Ban] = &[
             "src/log",
             "src/net",
             "src/directory",
-            "agent/src/journal",
+            "agent/demo/src/journal",
             "store/src",
         ],
         except: &[],
@@ -328,7 +327,7 @@ const BANS: &[Ban] = &[
             "src/sim",
             "cache/src",
             "agent/src/config",
-            "agent/src/journal",
+            "agent/demo/src/journal",
             "store/src/store",
             "store/src/presets",
         ],
@@ -496,8 +495,9 @@ fn strong_is_layered() {
 
 #[test]
 fn tools_have_no_import_cycles() {
-    let graphs = ["sim/src", "bench/src", "bench/staleness/src", "bench/strong/src"]
-        .map(|root| Graph::new(&source::read(&[root]), root));
+    let graphs =
+        ["agent/demo/src", "sim/src", "bench/src", "bench/staleness/src", "bench/strong/src"]
+            .map(|root| Graph::new(&source::read(&[root]), root));
     assert_none(graphs.iter().flat_map(layers::check_cycles));
 }
 

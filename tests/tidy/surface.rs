@@ -14,6 +14,7 @@ use listing::Surface;
 const CRATES: &[(&str, &str)] = &[
     ("weft", "src"),
     ("weft_agent", "agent/src"),
+    ("weft_demo", "agent/demo/src"),
     ("weft_broker", "broker/src"),
     ("weft_cache", "cache/src"),
     ("weft_proto", "proto/src"),

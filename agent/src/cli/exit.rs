@@ -18,7 +18,7 @@ pub(super) const OUTCOME_UNKNOWN: u8 = 5;
 pub(super) const LOCK_LOST: u8 = 6;
 /// The configuration is invalid (`EX_CONFIG` in `sysexits.h`).
 pub(super) const CONFIG: u8 = 78;
-/// A signal interrupted the demo or `weft top`, or a second signal interrupted the agent's shutdown
+/// A signal interrupted `weft top`, or a second signal interrupted the agent's shutdown
 /// (128 + SIGINT).
 pub(super) const INTERRUPTED: u8 = 130;
 

@@ -108,7 +108,8 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Agent(Box<agent::AgentArgs>),
-    Demo(demo::DemoArgs),
+    #[command(after_long_help = format!("{}\n\n{EXIT_CODES_HELP}", weft_demo::HELP))]
+    Demo(weft_demo::DemoArgs),
     Dashboard(dashboard::DashboardArgs),
     Members(members::MembersArgs),
     Status(status::StatusArgs),
@@ -152,10 +153,10 @@ enum Command {
     Version(about::VersionArgs),
     /// Run one peer of `weft demo` (internal).
     #[command(hide = true)]
-    DemoPeer(demo::protocol::PeerArgs),
+    DemoPeer(weft_demo::PeerArgs),
     /// Run one peer of `weft demo --dashboard` (internal).
-    #[command(hide = true, name = demo::live::peer::SUBCOMMAND)]
-    DemoLivePeer(demo::live::peer::LivePeerArgs),
+    #[command(hide = true, name = demo::peer::SUBCOMMAND)]
+    DemoLivePeer(demo::peer::LivePeerArgs),
     /// Supervise the command of `weft lock` or `weft elect` (internal).
     #[cfg(feature = "strong")]
     #[command(hide = true, name = strong::supervisor::SUBCOMMAND)]
@@ -281,8 +282,8 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Completions(args) => about::completions(&args, &Cli::command()),
         Command::Man(args) => man::run(&args, Cli::command()),
         Command::Version(_) => about::version(&Cli::command()),
-        Command::DemoPeer(args) => Ok(demo::peer::run(args)?),
-        Command::DemoLivePeer(args) => Ok(demo::live::peer::run(&args)?),
+        Command::DemoPeer(args) => Ok(weft_demo::run_peer(args)?),
+        Command::DemoLivePeer(args) => Ok(demo::peer::run(&args)?),
         Command::Sim { .. } => Err(Failure::new(
             exit::USAGE,
             "the simulator is the separate program `weft-sim`; in a checkout, run \

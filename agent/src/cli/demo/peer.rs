@@ -1,227 +1,178 @@
-//! Demo child process, which embeds the mesh like any application.
+//! A child process of `weft demo --dashboard`, and the parent's handle to it.
 //!
-//! It reads commands from stdin (`start`, `stop`, `check`, `quit`) and exits at end of file, which
-//! means that the parent died. It writes one `Report` per line to stdout and journals the records
-//! it applies. `Application` runs the workload on a separate thread. The parent checks the results.
+//! The child exits when its stdin closes, so it cannot outlive the parent, even after a SIGKILL.
+//! It then removes the directories that the parent has left.
 
-use std::io::{self, BufRead, Write};
-use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::{fs, io};
 
-use anyhow::{Context, anyhow};
-use tokio::sync::mpsc::{Receiver, channel};
-use weft::monotonic_nanos;
-use weft::{Cache, MemberState, Mesh, WatchBatch};
+use anyhow::Context as _;
+use weft::Mesh;
 
-use super::application::{Application, Progress, compare, open_cache};
-use super::protocol::{Files, PeerArgs, PeerCommand, Report};
-use super::store::Store;
-use crate::journal::{AppliedWriter, Origin};
+use super::redis_server::RedisServer;
+use super::region;
+use super::workload::{self, Load};
+use crate::http::{Admin, Namespaces};
 
-/// Number of batches by which the journal may lag. At one record per batch this covers a few
-/// seconds in which a busy machine does not schedule the journal's thread.
-const WATCH_BATCHES: usize = 65_536;
-/// Interval of the membership check, and so the resolution of the reported join time.
-const TICK: Duration = Duration::from_millis(20);
-/// Ticks between flushes of the applied journal. Flushing every 100 ms keeps the live table current
-/// at negligible cost.
-const FLUSH_TICKS: u32 = 5;
-/// Ticks between reports.
-const REPORT_TICKS: u32 = 10;
-/// Delay from a peer seeing all members until it must apply every new record. On any machine that
-/// can run the demo, joining completes within this time, so it cannot explain a later loss.
-const JOIN_GRACE: Duration = Duration::from_millis(500);
-/// Capacity of the command queue. The parent sends each process four commands.
-const COMMANDS_MAX: usize = 4;
+/// The name of the hidden subcommand that runs a child.
+pub(in crate::cli) const SUBCOMMAND: &str = "demo-live-peer";
 
-/// Runs a peer until it receives `quit`. Must not be called inside a tokio runtime.
-///
-/// Fails if the mesh does not start or a journal cannot be written.
-pub(crate) fn run(args: PeerArgs) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let peer = DemoPeer::start(args).await?;
-        peer.serve().await
-    })?;
-    Ok(ExitCode::SUCCESS)
+/// The smallest Raft group that survives a kill.
+pub(super) const SERVERS_MAX: usize = 3;
+/// A removal fails if a voter creates a file at the same time, which is rare.
+const REMOVALS_MAX: usize = 3;
+const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
+
+/// The settings of one peer.
+#[derive(Clone, Debug, clap::Args)]
+pub(in crate::cli) struct LivePeerArgs {
+    #[arg(long)]
+    pub(super) cluster: String,
+    /// The peer's number, from 1, which determines its name and zone.
+    #[arg(long)]
+    pub(super) number: usize,
+    /// The address of the first peer.
+    #[arg(long)]
+    pub(super) seed: Option<SocketAddr>,
+    /// The mesh port to use if it is free, or 0 for any.
+    #[arg(long)]
+    pub(super) port: u16,
+    /// The peers up to this number are voters and serve Redis clients.
+    #[arg(long)]
+    pub(super) servers: usize,
+    /// The parent of the voters' directories.
+    #[arg(long)]
+    pub(super) dir: PathBuf,
+    #[command(flatten)]
+    pub(super) load: Load,
 }
 
-struct DemoPeer {
-    args: PeerArgs,
-    mesh: Mesh,
-    cache: Cache<u64>,
-    journal: AppliedWriter,
-    commands: Receiver<PeerCommand>,
-    application: Option<JoinHandle<anyhow::Result<()>>>,
-    progress: Arc<Progress>,
-    report: Report,
-}
-
-impl DemoPeer {
-    async fn start(args: PeerArgs) -> anyhow::Result<Self> {
-        let commands = listen_to_parent(Files(args.dir.clone()), args.life);
-        let mut builder = Mesh::builder(args.cluster.as_str())
-            .name(args.name.as_str())
-            .bind(args.bind)
-            .insecure(args.insecure)
-            .watch_capacity(WATCH_BATCHES);
-        if let Some(seed) = &args.seed {
-            builder = builder.seed(seed.as_str());
+impl LivePeerArgs {
+    pub(super) async fn start(&self) -> anyhow::Result<Admin> {
+        let port = UdpSocket::bind((Ipv4Addr::LOCALHOST, self.port)).map_or(0, |_| self.port);
+        let mut builder = Mesh::builder(self.cluster.as_str())
+            .name(name(self.number))
+            .region(region::HOME)
+            .separate_regions()
+            .zone(ZONES[self.number.saturating_sub(1) % ZONES.len()])
+            .bind((Ipv4Addr::LOCALHOST, port).into());
+        if let Some(seed) = self.seed {
+            builder = builder.seed(seed.to_string());
         }
-        if let Some(bytes) = args.socket_buffer {
-            builder = builder.socket_buffer(bytes);
+        #[cfg(feature = "strong")]
+        if self.is_server() {
+            let dir = self.dir.join(name(self.number));
+            builder = builder.voters((1..=self.servers).map(name)).strong_dir(dir);
         }
         let mesh = builder.start().await?;
-        let cache = open_cache(&mesh, &args)?;
-        let journal = AppliedWriter::create(&Files(args.dir.clone()).applied(args.life))?;
-        let report = Report { addr: mesh.status().addr.to_string(), ..Report::default() };
-        Ok(Self {
-            args,
-            mesh,
-            cache,
-            journal,
-            commands,
-            application: None,
-            progress: Arc::default(),
-            report,
-        })
+        Ok(Admin::new(mesh.clone(), Namespaces::open(&mesh, &[], 0, None), None).embedded())
     }
 
-    async fn serve(mut self) -> anyhow::Result<()> {
-        let mut watch = self.mesh.watch_batches();
-        let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut ticks = 0_u32;
-        loop {
-            tokio::select! {
-                batch = watch.next() => match batch {
-                    Some(batch) => self.journal_batch(&batch)?,
-                    None => return Err(anyhow!("the mesh stopped unexpectedly")),
-                },
-                _ = tick.tick() => {
-                    self.on_tick(ticks)?;
-                    ticks = ticks.wrapping_add(1);
-                }
-                command = self.commands.recv() => match command {
-                    Some(PeerCommand::Quit) | None => break,
-                    Some(command) => self.handle_command(command).await?,
-                },
-            }
-        }
-        self.journal.flush(monotonic_nanos())?;
-        self.mesh.leave().await;
-        Ok(())
-    }
-
-    fn journal_batch(&mut self, batch: &WatchBatch) -> io::Result<()> {
-        match batch {
-            WatchBatch::Applied(batch) => {
-                let origin = Origin { peer: batch.peer, boot: batch.boot };
-                self.journal.applied(origin, batch.first_seq, batch.applied_at, &batch.hashes)
-            }
-            WatchBatch::Flushed { .. } => self.journal.flushed(),
-            WatchBatch::Lagged(records) => self.journal.lagged(*records),
-            other => Err(io::Error::other(format!("cannot journal watch event {other:?}"))),
-        }
-    }
-
-    /// Checks whether the peer has joined, flushes the journal and sends a report, each when due.
-    fn on_tick(&mut self, ticks: u32) -> anyhow::Result<()> {
-        let report_due = ticks.is_multiple_of(REPORT_TICKS);
-        let was_joined = self.report.owed_from.is_some();
-        if report_due || !was_joined {
-            let members = self.mesh.members();
-            let alive = members.iter().filter(|member| member.state == MemberState::Alive);
-            self.report.alive = alive.count();
-            // Also wait for `joined`: a peer that starts together with all the others initially
-            // holds records back.
-            let joined = self.report.alive >= self.args.peers && self.mesh.status().joined;
-            if !was_joined && joined {
-                let grace = u64::try_from(JOIN_GRACE.as_nanos())?;
-                self.report.owed_from = Some(monotonic_nanos() + grace);
-            }
-        }
-        if ticks.is_multiple_of(FLUSH_TICKS) {
-            self.journal.flush(monotonic_nanos())?;
-        }
-        let is_finished = self.application.as_ref().is_some_and(JoinHandle::is_finished);
-        if report_due || is_finished || self.report.owed_from.is_some() != was_joined {
-            self.send_report()?;
-        }
-        Ok(())
-    }
-
-    async fn handle_command(&mut self, command: PeerCommand) -> anyhow::Result<()> {
-        match command {
-            PeerCommand::Start if self.application.is_none() => {
-                let application = Application::new(
-                    &self.args,
-                    &self.cache,
-                    self.mesh.status().boot,
-                    &self.progress,
-                )?;
-                self.application = Some(
-                    thread::Builder::new()
-                        .name("application".into())
-                        .spawn(|| application.run())?,
-                );
-            }
-            // Relaxed: the flag carries no other data.
-            PeerCommand::Stop => self.progress.stop.store(true, Ordering::Relaxed),
-            PeerCommand::Check => {
-                let (cache, keys) = (self.cache.clone(), self.args.keys);
-                let store = Store::open(&Files(self.args.dir.clone()).store())?;
-                let comparison = tokio::task::spawn_blocking(move || compare(&cache, &store, keys));
-                let (checked, stale) = comparison.await??;
-                self.report.checked = Some(checked);
-                self.report.stale = stale;
-            }
-            PeerCommand::Start | PeerCommand::Quit => {}
-        }
-        self.send_report()
-    }
-
-    fn send_report(&mut self) -> anyhow::Result<()> {
-        if self.application.as_ref().is_some_and(JoinHandle::is_finished) {
-            let result = self.application.take().map(JoinHandle::join);
-            self.report.error = match result {
-                Some(Ok(Err(error))) => Some(format!("{error:#}")),
-                Some(Err(_)) => Some("the application thread panicked".into()),
-                Some(Ok(Ok(()))) | None => None,
-            };
-        }
-        self.report.publishing = self.application.is_some();
-        // Relaxed: a report is only a snapshot. Once the thread has finished, the join above orders
-        // the final count.
-        self.report.published = self.progress.published.load(Ordering::Relaxed);
-        let mut line = serde_json::to_string(&self.report)?;
-        line.push('\n');
-        let mut stdout = io::stdout().lock();
-        stdout.write_all(line.as_bytes()).context("cannot report to the parent process")?;
-        Ok(stdout.flush()?)
+    const fn is_server(&self) -> bool {
+        self.number <= self.servers
     }
 }
 
-/// Spawns a thread that reads commands from stdin. It exits the process if the parent terminates
-/// for any reason.
-fn listen_to_parent(files: Files, process: u64) -> Receiver<PeerCommand> {
-    let (sender, commands) = channel(COMMANDS_MAX);
-    thread::spawn(move || {
-        for line in io::stdin().lock().lines() {
-            let Ok(line) = line else { break };
-            match PeerCommand::parse(&line) {
-                Some(command) if sender.blocking_send(command).is_err() => return,
-                Some(PeerCommand::Quit) => return,
-                Some(_) => {}
-                None => eprintln!("unknown command {line:?}"),
-            }
+fn name(number: usize) -> String {
+    format!("peer-{number}")
+}
+
+/// Removes the directories of voters that may still be running, and then `dir` if it is empty.
+pub(super) fn remove_directories(dir: &Path) {
+    for _ in 0..REMOVALS_MAX {
+        for number in 1..=SERVERS_MAX {
+            fs::remove_dir_all(dir.join(name(number))).ok();
         }
-        files.remove_orphaned(process);
+        if fs::remove_dir(dir).is_ok() {
+            return;
+        }
+    }
+}
+
+/// Runs a child until its parent exits. Must not be called inside a tokio runtime.
+pub(in crate::cli) fn run(args: &LivePeerArgs) -> anyhow::Result<ExitCode> {
+    let dir = args.dir.clone();
+    std::thread::Builder::new().name("parent".into()).spawn(move || {
+        // A read error also means that the parent is gone.
+        drop(io::copy(&mut io::stdin(), &mut io::sink()));
+        remove_directories(&dir);
         Mesh::skip_leave_at_exit();
-        std::process::exit(1);
-    });
-    commands
+        std::process::exit(0);
+    })?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mut admin = args.start().await?;
+        let redis = args.is_server().then(|| RedisServer::start(&mut admin)).transpose()?;
+        let caches = workload::run(admin.mesh(), args.load, args.number);
+        let Some(redis) = redis else { match caches.await? {} };
+        tokio::select! {
+            Err(error) = caches => Err(error),
+            Err(error) = redis.run(admin.mesh(), args.load, args.number) => Err(error),
+        }
+    })
+}
+
+/// A child process, which is killed on drop.
+pub(super) struct PeerProcess {
+    args: LivePeerArgs,
+    child: Child,
+}
+
+impl PeerProcess {
+    pub(super) fn spawn(args: LivePeerArgs) -> anyhow::Result<Self> {
+        let LivePeerArgs { cluster, number, seed, port, servers, dir, load } = &args;
+        let Load { rate, keys, zipf, random } = load;
+        let program = std::env::current_exe().context("cannot locate the weft executable")?;
+        let child = Command::new(program)
+            .args([SUBCOMMAND, &format!("--cluster={cluster}"), &format!("--number={number}")])
+            .args(seed.map(|seed| format!("--seed={seed}")))
+            .args([format!("--rate={rate}"), format!("--keys={keys}")])
+            .args([format!("--zipf={zipf}"), format!("--random={random}")])
+            .args([format!("--port={port}"), format!("--servers={servers}")])
+            .arg("--dir")
+            .arg(dir)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            // In a separate process group, Ctrl-C reaches only the parent.
+            .process_group(0)
+            .spawn()
+            .context("cannot start a peer")?;
+        Ok(Self { args, child })
+    }
+
+    pub(super) fn name(&self) -> String {
+        name(self.args.number)
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Kills the process with SIGKILL and reaps it, unless it has already exited.
+    pub(super) fn kill(&mut self) {
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+
+    /// Starts a new generation if the process has exited, and returns whether it did.
+    pub(super) fn restart_if_exited(&mut self, mesh: &Mesh) -> anyhow::Result<bool> {
+        let has_exited = self.child.try_wait().context("cannot poll a peer")?.is_some();
+        if has_exited {
+            // At another address, the peers would report that the old process may still run.
+            let members = mesh.members();
+            let old = members.iter().find(|member| member.name == self.name());
+            let port = old.map_or(0, |member| member.addr.port());
+            *self = Self::spawn(LivePeerArgs { port, ..self.args.clone() })?;
+        }
+        Ok(has_exited)
+    }
+}
+
+impl Drop for PeerProcess {
+    fn drop(&mut self) {
+        self.kill();
+    }
 }

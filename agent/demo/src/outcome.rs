@@ -8,7 +8,7 @@ use std::fmt::{self, Write};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use super::format::{count, nanos};
+use crate::format::{count, nanos};
 use crate::journal::Verdict;
 
 /// Version of the JSON object.
@@ -16,16 +16,16 @@ const SCHEMA: u32 = 1;
 
 /// Percentiles of the latency from publishing a record to applying it, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub(super) struct Latency {
-    pub(super) p50: f64,
-    pub(super) p99: f64,
-    pub(super) p999: f64,
-    pub(super) max: f64,
+pub(crate) struct Latency {
+    pub(crate) p50: f64,
+    pub(crate) p99: f64,
+    pub(crate) p999: f64,
+    pub(crate) max: f64,
 }
 
 impl Latency {
     /// Returns `None` if the histogram is empty.
-    pub(super) fn from_histogram(histogram: &Histogram<u64>) -> Option<Self> {
+    pub(crate) fn from_histogram(histogram: &Histogram<u64>) -> Option<Self> {
         let percentile = |quantile| micros(histogram.value_at_quantile(quantile));
         (!histogram.is_empty()).then(|| Self {
             p50: percentile(0.5),
@@ -44,70 +44,70 @@ fn micros(nanos: u64) -> f64 {
 
 /// The results of one process.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct ProcessOutcome {
-    pub(super) name: String,
-    pub(super) pid: u32,
-    pub(super) killed: bool,
-    pub(super) restarted: bool,
-    pub(super) published: u64,
-    pub(super) applied: u64,
-    pub(super) lost: u64,
-    pub(super) before_join: u64,
-    pub(super) duplicates: u64,
-    pub(super) flushes: u64,
-    pub(super) checked: Option<u64>,
-    pub(super) stale: u64,
-    pub(super) latency_us: Option<Latency>,
+pub(crate) struct ProcessOutcome {
+    pub(crate) name: String,
+    pub(crate) pid: u32,
+    pub(crate) killed: bool,
+    pub(crate) restarted: bool,
+    pub(crate) published: u64,
+    pub(crate) applied: u64,
+    pub(crate) lost: u64,
+    pub(crate) before_join: u64,
+    pub(crate) duplicates: u64,
+    pub(crate) flushes: u64,
+    pub(crate) checked: Option<u64>,
+    pub(crate) stale: u64,
+    pub(crate) latency_us: Option<Latency>,
 }
 
 /// The results of a demo run.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct Outcome {
-    pub(super) schema: u32,
+pub(crate) struct Outcome {
+    pub(crate) schema: u32,
     /// Whether the run completed and every guarantee held.
-    pub(super) ok: bool,
-    pub(super) interrupted: bool,
-    pub(super) peers: usize,
-    pub(super) rate: u32,
-    pub(super) seed: u64,
+    pub(crate) ok: bool,
+    pub(crate) interrupted: bool,
+    pub(crate) peers: usize,
+    pub(crate) rate: u32,
+    pub(crate) seed: u64,
     /// Duration of the workload.
-    pub(super) seconds: f64,
+    pub(crate) seconds: f64,
     /// Time from the stop command until every live peer had caught up, or `None` if they did not.
-    pub(super) settled_after_seconds: Option<f64>,
-    pub(super) published: u64,
-    pub(super) lost: u64,
+    pub(crate) settled_after_seconds: Option<f64>,
+    pub(crate) published: u64,
+    pub(crate) lost: u64,
     /// Number of records that the killed peer had not sent to any survivor.
-    pub(super) untold: u64,
+    pub(crate) untold: u64,
     /// Always 0, because `stale` counts every stale value. Released scripts may read it.
-    pub(super) stale_untold: u64,
-    pub(super) before_join: u64,
-    pub(super) duplicates: u64,
-    pub(super) wrong: u64,
-    pub(super) unwatched: u64,
-    pub(super) flushes: u64,
-    pub(super) checked: u64,
-    pub(super) stale: u64,
-    pub(super) latency_us: Option<Latency>,
-    pub(super) lives: Vec<ProcessOutcome>,
+    pub(crate) stale_untold: u64,
+    pub(crate) before_join: u64,
+    pub(crate) duplicates: u64,
+    pub(crate) wrong: u64,
+    pub(crate) unwatched: u64,
+    pub(crate) flushes: u64,
+    pub(crate) checked: u64,
+    pub(crate) stale: u64,
+    pub(crate) latency_us: Option<Latency>,
+    pub(crate) lives: Vec<ProcessOutcome>,
     /// A sample of the lost records, for debugging.
-    pub(super) lost_examples: Vec<String>,
+    pub(crate) lost_examples: Vec<String>,
 }
 
 /// Parameters and measurements of a run that the ledger does not record.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RunInfo {
-    pub(super) peers: usize,
-    pub(super) rate: u32,
-    pub(super) seed: u64,
-    pub(super) seconds: f64,
-    pub(super) settled_after_seconds: Option<f64>,
-    pub(super) interrupted: bool,
+pub(crate) struct RunInfo {
+    pub(crate) peers: usize,
+    pub(crate) rate: u32,
+    pub(crate) seed: u64,
+    pub(crate) seconds: f64,
+    pub(crate) settled_after_seconds: Option<f64>,
+    pub(crate) interrupted: bool,
 }
 
 impl Outcome {
     /// Combines the ledger's verdict with the peers' reports. `processes` must be in the ledger's
     /// order, with the fields that the ledger does not track already set.
-    pub(super) fn new(
+    pub(crate) fn new(
         run_info: RunInfo,
         verdict: &Verdict,
         mut processes: Vec<ProcessOutcome>,
@@ -160,7 +160,7 @@ impl Outcome {
     }
 
     /// Serialises the outcome as one JSON object.
-    pub(super) fn to_json(&self) -> String {
+    pub(crate) fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("invariant: the outcome serialises")
     }
 

@@ -2,9 +2,10 @@
 
 use serde::Serialize;
 use serde_json::json;
+use weft_demo::Format;
 
 use crate::cli::exit::Failure;
-use crate::cli::output::{self, Format};
+use crate::cli::output;
 use crate::http::types::SCHEMA;
 
 #[derive(Serialize)]
@@ -30,12 +31,12 @@ pub(super) enum Event {
 
 impl Event {
     pub(super) fn print(&self, format: Format) -> Result<(), Failure> {
-        let text = match format {
-            Format::Table => self.text(),
+        let (format, text) = match format {
+            Format::Table => (output::Format::Table, self.text()),
             Format::Json => {
                 let mut line = json!(self);
                 line["schema"] = SCHEMA.into();
-                line.to_string()
+                (output::Format::Json, line.to_string())
             }
         };
         output::print_as(format, &(text + "\n")).map(drop)

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Command-line arguments with which `weft demo` starts each of its peers.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct PeerArgs {
+pub struct PeerArgs {
     /// The peer's name.
     #[arg(long)]
     pub(crate) name: String,
@@ -63,29 +63,29 @@ pub(crate) struct PeerArgs {
 
 /// A peer's status, sent to the parent as one line of JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(crate) struct Report {
     /// The peer's listen address.
-    pub(super) addr: String,
+    pub(crate) addr: String,
     /// Number of live members that the peer sees, including itself.
-    pub(super) alive: usize,
+    pub(crate) alive: usize,
     /// Monotonic time from which the peer must apply all new records, or `None` until it has
     /// joined.
-    pub(super) owed_from: Option<u64>,
+    pub(crate) owed_from: Option<u64>,
     /// Number of published records.
-    pub(super) published: u64,
+    pub(crate) published: u64,
     /// Whether the workload is running.
-    pub(super) publishing: bool,
+    pub(crate) publishing: bool,
     /// Number of cached keys compared with the store, once `check` has run.
-    pub(super) checked: Option<u64>,
+    pub(crate) checked: Option<u64>,
     /// The store's values for the keys whose cached value is stale.
-    pub(super) stale: Vec<u64>,
+    pub(crate) stale: Vec<u64>,
     /// A fatal error of the peer.
-    pub(super) error: Option<String>,
+    pub(crate) error: Option<String>,
 }
 
 /// A command from the parent to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PeerCommand {
+pub(crate) enum PeerCommand {
     /// Start the workload.
     Start,
     /// Stop the workload.
@@ -97,7 +97,7 @@ pub(super) enum PeerCommand {
 }
 
 impl PeerCommand {
-    pub(super) fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Start => "start",
             Self::Stop => "stop",
@@ -106,7 +106,7 @@ impl PeerCommand {
         }
     }
 
-    pub(super) fn parse(line: &str) -> Option<Self> {
+    pub(crate) fn parse(line: &str) -> Option<Self> {
         [Self::Start, Self::Stop, Self::Check, Self::Quit]
             .into_iter()
             .find(|command| command.as_str() == line.trim())
@@ -115,28 +115,28 @@ impl PeerCommand {
 
 /// Paths of the files in the demo's directory, shared by the parent and the peers.
 #[derive(Clone, Debug)]
-pub(super) struct Files(pub(super) PathBuf);
+pub(crate) struct Files(pub(super) PathBuf);
 
 impl Files {
-    pub(super) fn published(&self, process: u64) -> PathBuf {
+    pub(crate) fn published(&self, process: u64) -> PathBuf {
         self.0.join(format!("{process}.published"))
     }
-    pub(super) fn applied(&self, process: u64) -> PathBuf {
+    pub(crate) fn applied(&self, process: u64) -> PathBuf {
         self.0.join(format!("{process}.applied"))
     }
-    pub(super) fn log(&self, process: u64) -> PathBuf {
+    pub(crate) fn log(&self, process: u64) -> PathBuf {
         self.0.join(format!("{process}.log"))
     }
-    pub(super) fn store(&self) -> PathBuf {
+    pub(crate) fn store(&self) -> PathBuf {
         self.0.join("store")
     }
-    pub(super) fn trace(&self) -> PathBuf {
+    pub(crate) fn trace(&self) -> PathBuf {
         self.0.join("trace")
     }
 
     /// Removes an orphaned peer's files. The last peer also removes the shared files and the
     /// directory.
-    pub(super) fn remove_orphaned(&self, process: u64) {
+    pub(crate) fn remove_orphaned(&self, process: u64) {
         for file in [self.published(process), self.applied(process), self.log(process)] {
             fs::remove_file(file).ok();
         }
@@ -154,7 +154,7 @@ impl Files {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::demo::store::Store;
+    use crate::store::Store;
 
     #[test]
     fn commands_round_trip_as_text() {

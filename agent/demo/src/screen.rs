@@ -6,7 +6,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use super::format::{count, nanos};
+use crate::format::{count, nanos};
 
 /// Interval between table redraws, short enough to look live and long enough to read.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
@@ -18,7 +18,7 @@ const LEGEND: &str =
 
 /// The displayed state of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(crate) enum State {
     Joining,
     Ready,
     Publishing,
@@ -50,20 +50,20 @@ impl State {
 
 /// The current statistics of one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Row {
-    pub(super) name: String,
-    pub(super) state: State,
-    pub(super) published: u64,
-    pub(super) applied: u64,
+pub(crate) struct Row {
+    pub(crate) name: String,
+    pub(crate) state: State,
+    pub(crate) published: u64,
+    pub(crate) applied: u64,
     /// Number of records that the peer is required to apply but has not yet.
-    pub(super) behind: u64,
+    pub(crate) behind: u64,
     /// 99th percentile latency in nanoseconds, or `None` before the first sample.
-    pub(super) p99: Option<u64>,
+    pub(crate) p99: Option<u64>,
 }
 
 /// The progress display.
 #[derive(Debug)]
-pub(super) struct Screen {
+pub(crate) struct Screen {
     terminal: bool,
     colour: bool,
     start: Instant,
@@ -74,7 +74,7 @@ pub(super) struct Screen {
 
 impl Screen {
     /// Creates the display. It draws a table only on a terminal that supports cursor movement.
-    pub(super) fn on_stderr() -> Self {
+    pub(crate) fn on_stderr() -> Self {
         let dumb = std::env::var_os("TERM").is_none_or(|term| term == "dumb");
         let terminal = io::stderr().is_terminal() && !dumb;
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
@@ -83,19 +83,19 @@ impl Screen {
     }
 
     /// Prints an event on a line that is not redrawn.
-    pub(super) fn print_event(&mut self, event: &str) {
+    pub(crate) fn print_event(&mut self, event: &str) {
         let erase = self.erase();
         write_stderr(&format!("{erase}{} {event}\n", timestamp(self.start.elapsed())));
     }
 
     /// Returns whether the next redraw is due.
-    pub(super) fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         let interval = if self.terminal { REDRAW_INTERVAL } else { PLAIN_INTERVAL };
         self.drawn_at.elapsed() >= interval
     }
 
     /// Redraws the table, or prints a progress line.
-    pub(super) fn draw(&mut self, rows: &[Row]) {
+    pub(crate) fn draw(&mut self, rows: &[Row]) {
         self.drawn_at = Instant::now();
         if !self.terminal {
             write_stderr(&format!("{} {}\n", timestamp(self.start.elapsed()), plain_line(rows)));
@@ -111,7 +111,7 @@ impl Screen {
     }
 
     /// Erases the table before the final report is printed.
-    pub(super) fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         write_stderr(&self.erase());
     }
 
@@ -134,7 +134,7 @@ fn timestamp(elapsed: Duration) -> String {
 }
 
 /// Renders the table, one string per line.
-pub(super) fn render(rows: &[Row], colour: bool) -> Vec<String> {
+pub(crate) fn render(rows: &[Row], colour: bool) -> Vec<String> {
     let width = rows.iter().map(|row| row.name.len()).max().unwrap_or(0).max("peer".len());
     let mut lines = vec![format!(
         "  {:width$}  {:10}  {:>11}  {:>11}  {:>8}  {:>8}",
@@ -155,7 +155,7 @@ pub(super) fn render(rows: &[Row], colour: bool) -> Vec<String> {
 }
 
 /// Summarises all rows in one line.
-pub(super) fn plain_line(rows: &[Row]) -> String {
+pub(crate) fn plain_line(rows: &[Row]) -> String {
     let published = rows.iter().map(|row| row.published).sum();
     let applied = rows.iter().map(|row| row.applied).sum();
     let behind = rows.iter().map(|row| row.behind).max().unwrap_or(0);

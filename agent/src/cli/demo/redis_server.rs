@@ -10,10 +10,10 @@ use futures_util::future::try_join_all;
 use redis::{AsyncConnectionConfig, Client, RedisResult};
 use tokio::time::sleep;
 use weft::{Mesh, Raw};
+use weft_demo::KeyStream;
 use weft_resp::{Config, DATABASES, Eviction, Listen, Listener, Server};
 
 use super::workload::Load;
-use crate::cli::demo::keys::KeyStream;
 use crate::cli::sidecar;
 use crate::http::Admin;
 

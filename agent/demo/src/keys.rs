@@ -16,29 +16,33 @@ use rand_distr::{Distribution as _, Zipf};
 
 /// The sequence of keys that a peer accesses.
 #[derive(Debug)]
-pub(super) enum KeyStream {
+pub struct KeyStream(Source);
+
+#[derive(Debug)]
+enum Source {
     Zipf { zipf: Zipf<f64>, rng: Xoshiro256PlusPlus },
     Trace { keys: Vec<u32>, next: usize },
 }
 
 impl KeyStream {
     /// Draws key `k` of `0..keys` with probability proportional to `1 / (k + 1)^exponent`.
-    pub(super) fn zipf(keys: u32, exponent: f64, seed: u64) -> anyhow::Result<Self> {
+    pub fn zipf(keys: u32, exponent: f64, seed: u64) -> anyhow::Result<Self> {
         let zipf = Zipf::new(f64::from(keys), exponent).map_err(anyhow::Error::msg)?;
-        Ok(Self::Zipf { zipf, rng: Xoshiro256PlusPlus::seed_from_u64(seed) })
+        Ok(Self(Source::Zipf { zipf, rng: Xoshiro256PlusPlus::seed_from_u64(seed) }))
     }
 
     /// Cycles through `keys`, which must not be empty, starting at `offset`.
-    pub(super) fn trace(keys: Vec<u32>, offset: usize) -> Self {
+    pub(crate) fn trace(keys: Vec<u32>, offset: usize) -> Self {
         let next = offset % keys.len();
-        Self::Trace { keys, next }
+        Self(Source::Trace { keys, next })
     }
 
-    pub(super) fn next_key(&mut self) -> u32 {
-        match self {
+    /// Returns the number of the next key.
+    pub fn next_key(&mut self) -> u32 {
+        match &mut self.0 {
             // A sample is an integer in `1..=keys`, so the cast is exact.
-            Self::Zipf { zipf, rng } => zipf.sample(rng) as u32 - 1,
-            Self::Trace { keys, next } => {
+            Source::Zipf { zipf, rng } => zipf.sample(rng) as u32 - 1,
+            Source::Trace { keys, next } => {
                 let key = keys[*next];
                 *next = (*next + 1) % keys.len();
                 key
@@ -48,22 +52,22 @@ impl KeyStream {
 }
 
 /// Formats a key number as a typical 15-byte application key.
-pub(super) fn format_key(key: u32) -> String {
+pub(crate) fn format_key(key: u32) -> String {
     format!("user:{key:010}")
 }
 
 /// The part of an access trace that the demo replays.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Trace {
+pub(crate) struct Trace {
     /// The key of each access, numbered densely from 0.
-    pub(super) accesses: Vec<u32>,
+    pub(crate) accesses: Vec<u32>,
     /// Number of distinct keys.
-    pub(super) keys: u32,
+    pub(crate) keys: u32,
 }
 
 impl Trace {
     /// Reads at most `limit` accesses from the file at `path`.
-    pub(super) fn load(path: &Path, limit: usize) -> anyhow::Result<Self> {
+    pub(crate) fn load(path: &Path, limit: usize) -> anyhow::Result<Self> {
         let shown = path.display();
         let bytes_max = limit * size_of::<u32>();
         let file = File::open(path).with_context(|| format!("cannot open the trace {shown}"))?;
@@ -99,14 +103,14 @@ impl Trace {
     }
 
     /// Reads a trace written by [`Trace::save`], without renumbering its keys.
-    pub(super) fn reload(path: &Path) -> io::Result<Vec<u32>> {
+    pub(crate) fn reload(path: &Path) -> io::Result<Vec<u32>> {
         let bytes = fs::read(path)?;
         let (keys, _remainder) = bytes.as_chunks();
         Ok(keys.iter().map(|bytes| u32::from_le_bytes(*bytes)).collect())
     }
 
     /// Writes the dense trace for the peers to read.
-    pub(super) fn save(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
         let bytes: Vec<u8> = self.accesses.iter().flat_map(|key| key.to_le_bytes()).collect();
         File::create_new(path)?.write_all(&bytes)
     }

@@ -13,16 +13,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use thiserror::Error;
 
-use super::application::REPEATED_WITHIN;
-use super::args::DemoArgs;
-use super::fleet::{ChildProcess, Fleet, TempDir, latency_histogram};
-use super::format::count;
-use super::keys::Trace;
-use super::outcome::{Latency, Outcome, ProcessOutcome, RunInfo};
-use super::protocol::{PeerArgs, PeerCommand};
-use super::screen::{Row, Screen, State};
-use super::store::Store;
+use crate::application::REPEATED_WITHIN;
+use crate::args::DemoArgs;
+use crate::fleet::{ChildProcess, Fleet, TempDir, latency_histogram};
+use crate::format::count;
 use crate::journal::{Owed, Verdict};
+use crate::keys::Trace;
+use crate::outcome::{Latency, Outcome, ProcessOutcome, RunInfo};
+use crate::protocol::{PeerArgs, PeerCommand};
+use crate::screen::{Row, Screen, State};
+use crate::store::Store;
 
 /// Interval at which reports, journals and the interrupt flag are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -55,7 +55,7 @@ const AFTER_REJOIN_MIN: Duration = Duration::from_secs(1);
 struct Interrupted;
 
 /// A running demo.
-pub(super) struct Scenario {
+pub(crate) struct Scenario {
     args: DemoArgs,
     interrupted: Arc<AtomicBool>,
     fleet: Fleet,
@@ -69,7 +69,7 @@ pub(super) struct Scenario {
 
 impl Scenario {
     /// Prepares the directory, the store and the trace.
-    pub(super) fn new(args: DemoArgs, interrupted: Arc<AtomicBool>) -> anyhow::Result<Self> {
+    pub(crate) fn new(args: DemoArgs, interrupted: Arc<AtomicBool>) -> anyhow::Result<Self> {
         let mut screen = Screen::on_stderr();
         let fleet = Fleet::new(TempDir::create()?);
         let files = fleet.files();
@@ -110,7 +110,7 @@ impl Scenario {
     }
 
     /// Runs the scenario until it completes or is interrupted.
-    pub(super) fn run(mut self) -> anyhow::Result<Outcome> {
+    pub(crate) fn run(mut self) -> anyhow::Result<Outcome> {
         match self.run_phases() {
             Ok(()) => {}
             Err(error) if error.is::<Interrupted>() => {

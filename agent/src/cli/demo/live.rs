@@ -4,12 +4,6 @@
 //! ([`peer`]) that embed the mesh and have no HTTP port. Unlike the plain demo, this one checks
 //! nothing, because journals would grow for as long as it runs. Its only files are the voters'.
 
-mod event;
-pub(in crate::cli) mod peer;
-mod redis_server;
-mod region;
-mod workload;
-
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -20,13 +14,13 @@ use anyhow::{Context as _, anyhow};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use weft::Mesh;
+use weft_demo::{DemoArgs, TempDir};
 
-use self::event::Event;
-use self::peer::{LivePeerArgs, PeerProcess, SERVERS_MAX};
-use self::redis_server::RedisServer;
-use self::workload::Load;
-use super::args::DemoArgs;
-use super::fleet::TempDir;
+use super::event::Event;
+use super::peer::{self, LivePeerArgs, PeerProcess, SERVERS_MAX};
+use super::redis_server::RedisServer;
+use super::region;
+use super::workload::{self, Load};
 use crate::cli::dashboard::sign_in_url;
 use crate::cli::exit::Failure;
 use crate::http::{Admin, Listeners, router, serve};

@@ -17,17 +17,17 @@ use weft::{Cache, GroupWrite, Mesh, monotonic_nanos};
 use weft_proto::id::{ClusterName, KeyHasher, PeerName};
 use weft_proto::limits::GROUP_KEYS_MAX;
 
-use super::keys::{KeyStream, Trace, format_key};
-use super::protocol::{Files, PeerArgs};
-use super::store::Store;
 use crate::journal::{Origin, Published, PublishedWriter};
+use crate::keys::{KeyStream, Trace, format_key};
+use crate::protocol::{Files, PeerArgs};
+use crate::store::Store;
 
 /// The cache that all peers share.
 const NAMESPACE: &str = "demo";
 /// Covers the time from an announcement to its commit, including up to 1 s for the acknowledgement.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
 /// The time within which a peer repeats an invalidation: 1.25 times [`REPEAT_AFTER`], plus 0.2 s.
-pub(super) const REPEATED_WITHIN: Duration =
+pub(crate) const REPEATED_WITHIN: Duration =
     Duration::from_millis(REPEAT_AFTER.as_secs() * 1_250 + 200);
 /// Minimum time between batches that are not full, so that several writes share an announcement.
 const BATCH_INTERVAL: Duration = Duration::from_millis(5);
@@ -44,15 +44,15 @@ const VALUE_PROCESS_SHIFT: u32 = 40;
 
 /// State shared between the application thread and the peer.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// Set to stop the workload.
-    pub(super) stop: AtomicBool,
+    pub(crate) stop: AtomicBool,
     /// Number of published records.
-    pub(super) published: AtomicU64,
+    pub(crate) published: AtomicU64,
 }
 
 /// The workload of one peer, with the journal of the records it published.
-pub(super) struct Application {
+pub(crate) struct Application {
     cache: Cache<u64>,
     store: Arc<Store>,
     keys: KeyStream,
@@ -69,7 +69,7 @@ pub(super) struct Application {
 
 impl Application {
     /// Opens the store and the key stream, and creates the journal for generation `generation`.
-    pub(super) fn new(
+    pub(crate) fn new(
         args: &PeerArgs,
         cache: &Cache<u64>,
         generation: u64,
@@ -92,7 +92,7 @@ impl Application {
     }
 
     /// Reads and writes at the configured rate until the stop flag is set.
-    pub(super) fn run(mut self) -> anyhow::Result<()> {
+    pub(crate) fn run(mut self) -> anyhow::Result<()> {
         let interval = Duration::from_secs(1) / self.rate;
         let (batch_max, pause_min) =
             if self.announces { (GROUP_KEYS_MAX, BATCH_INTERVAL) } else { (1, Duration::ZERO) };
@@ -197,14 +197,14 @@ fn key_stream(args: &PeerArgs) -> anyhow::Result<KeyStream> {
 }
 
 /// Creates the application's cache.
-pub(super) fn open_cache(mesh: &Mesh, args: &PeerArgs) -> anyhow::Result<Cache<u64>> {
+pub(crate) fn open_cache(mesh: &Mesh, args: &PeerArgs) -> anyhow::Result<Cache<u64>> {
     let builder = mesh.cache_builder(NAMESPACE);
     Ok(if args.announce { builder.repeat_after(REPEAT_AFTER) } else { builder }.build()?)
 }
 
 /// Compares the cache with the store. Returns the number of keys compared, and the store's values
 /// for up to [`STALE_REPORTED_MAX`] keys that differ.
-pub(super) fn compare(cache: &Cache<u64>, store: &Store, keys: u32) -> io::Result<(u64, Vec<u64>)> {
+pub(crate) fn compare(cache: &Cache<u64>, store: &Store, keys: u32) -> io::Result<(u64, Vec<u64>)> {
     let (mut checked, mut stale) = (0, Vec::new());
     for key in 0..keys {
         if let Some(cached) = cache.get(format_key(key)) {

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail};
 use hdrhistogram::Histogram;
 
-use super::protocol::{Files, PeerArgs, PeerCommand, Report};
 use crate::journal::{Ledger, LifeId, Owed, Tail};
+use crate::protocol::{Files, PeerArgs, PeerCommand, Report};
 
 /// The latency histogram covers one nanosecond to one hour, with three significant digits.
 const LATENCY_MAX_NANOS: u64 = 3_600_000_000_000;
@@ -35,19 +35,19 @@ const LOG_SHOWN_LINES: usize = 5;
 const REPORTS_MAX: usize = 1_024;
 
 /// Returns an empty latency histogram, in nanoseconds.
-pub(super) fn latency_histogram() -> Histogram<u64> {
+pub(crate) fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_MAX_NANOS, LATENCY_DIGITS)
         .expect("invariant: the bounds are constants that the histogram accepts")
 }
 
 /// A temporary directory that is removed on drop.
 #[derive(Debug)]
-pub(super) struct TempDir(pub(super) PathBuf);
+pub struct TempDir(pub PathBuf);
 
 impl TempDir {
     /// Creates a directory in the system's temporary directory, accessible only to the current
     /// user.
-    pub(super) fn create() -> anyhow::Result<Self> {
+    pub fn create() -> anyhow::Result<Self> {
         let since_epoch = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let name = format!("weft-demo-{}-{}", std::process::id(), since_epoch.as_nanos());
         let path = std::env::temp_dir().join(name);
@@ -67,16 +67,16 @@ impl Drop for TempDir {
 
 /// The child process of one generation of a peer.
 #[derive(Debug)]
-pub(super) struct ChildProcess {
-    pub(super) name: String,
-    pub(super) id: LifeId,
-    pub(super) report: Report,
+pub(crate) struct ChildProcess {
+    pub(crate) name: String,
+    pub(crate) id: LifeId,
+    pub(crate) report: Report,
     /// Latencies of the records that this process applied from other peers.
-    pub(super) latencies: Histogram<u64>,
+    pub(crate) latencies: Histogram<u64>,
     /// Whether the process was sent the `start` command.
-    pub(super) started: bool,
+    pub(crate) started: bool,
     /// Whether the demo killed the process.
-    pub(super) killed: bool,
+    pub(crate) killed: bool,
     number: u64,
     child: Child,
     published: Tail,
@@ -84,7 +84,7 @@ pub(super) struct ChildProcess {
 }
 
 impl ChildProcess {
-    pub(super) fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
@@ -108,28 +108,28 @@ impl Drop for ChildProcess {
 type PeerOutput = (u64, Option<Report>);
 
 /// All processes of a demo, including killed ones, in the order they were started.
-pub(super) struct Fleet {
+pub(crate) struct Fleet {
     // Fields drop in declaration order, so no process outlives the directory it writes to.
-    pub(super) processes: Vec<ChildProcess>,
-    pub(super) ledger: Ledger,
+    pub(crate) processes: Vec<ChildProcess>,
+    pub(crate) ledger: Ledger,
     report_rx: Receiver<PeerOutput>,
     report_tx: SyncSender<PeerOutput>,
     dir: TempDir,
 }
 
 impl Fleet {
-    pub(super) fn new(dir: TempDir) -> Self {
+    pub(crate) fn new(dir: TempDir) -> Self {
         let (report_tx, report_rx) = sync_channel(REPORTS_MAX);
         Self { processes: Vec::new(), ledger: Ledger::default(), report_rx, report_tx, dir }
     }
 
-    pub(super) fn files(&self) -> Files {
+    pub(crate) fn files(&self) -> Files {
         Files(self.dir.0.clone())
     }
 
     /// Starts a process and returns its index in `processes`. Overwrites `args.life` and
     /// `args.dir`.
-    pub(super) fn spawn(&mut self, mut args: PeerArgs, required: Owed) -> anyhow::Result<usize> {
+    pub(crate) fn spawn(&mut self, mut args: PeerArgs, required: Owed) -> anyhow::Result<usize> {
         let index = self.processes.len();
         let number = index as u64;
         let files = self.files();
@@ -177,17 +177,17 @@ impl Fleet {
     }
 
     /// Returns the processes that were not killed.
-    pub(super) fn live(&self) -> impl Iterator<Item = &ChildProcess> {
+    pub(crate) fn live(&self) -> impl Iterator<Item = &ChildProcess> {
         self.processes.iter().filter(|process| !process.killed)
     }
 
     /// Sends a command to one process.
-    pub(super) fn send(&mut self, index: usize, command: PeerCommand) {
+    pub(crate) fn send(&mut self, index: usize, command: PeerCommand) {
         self.processes[index].send(command);
     }
 
     /// Sends a command to all live processes.
-    pub(super) fn broadcast(&mut self, command: PeerCommand) {
+    pub(crate) fn broadcast(&mut self, command: PeerCommand) {
         self.processes
             .iter_mut()
             .filter(|process| !process.killed)
@@ -195,7 +195,7 @@ impl Fleet {
     }
 
     /// Kills a process with SIGKILL and reaps it.
-    pub(super) fn kill(&mut self, index: usize) -> io::Result<()> {
+    pub(crate) fn kill(&mut self, index: usize) -> io::Result<()> {
         let process = &mut self.processes[index];
         process.killed = true;
         process.child.kill()?;
@@ -208,7 +208,7 @@ impl Fleet {
     ///
     /// Fails if a peer reports an error or exits unexpectedly. In the latter case, the error
     /// includes the end of its log.
-    pub(super) fn receive_reports(&mut self, duration: Duration) -> anyhow::Result<()> {
+    pub(crate) fn receive_reports(&mut self, duration: Duration) -> anyhow::Result<()> {
         let deadline = Instant::now() + duration;
         while let Ok((number, report)) =
             self.report_rx.recv_timeout(deadline.saturating_duration_since(Instant::now()))
@@ -240,7 +240,7 @@ impl Fleet {
     }
 
     /// Feeds new entries from all journals into the ledger.
-    pub(super) fn read_journals(&mut self) -> io::Result<()> {
+    pub(crate) fn read_journals(&mut self) -> io::Result<()> {
         let Self { processes, ledger, .. } = self;
         // Read the applied journals first. The matching published entries are then already on disk,
         // except for the few records whose publish call has not returned.
@@ -261,7 +261,7 @@ impl Fleet {
     }
 
     /// Asks all live processes to leave the mesh and exit. Any that miss the deadline are killed.
-    pub(super) fn quit(mut self) {
+    pub(crate) fn quit(mut self) {
         self.broadcast(PeerCommand::Quit);
         let deadline = Instant::now() + QUIT_TIMEOUT;
         for process in &mut self.processes {

@@ -9,8 +9,7 @@ use anyhow::anyhow;
 use futures_util::future::{try_join, try_join_all};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use weft::{Cache, Mesh};
-
-use crate::cli::demo::keys::KeyStream;
+use weft_demo::KeyStream;
 
 /// The workload runs in this many batches per second. A batch takes as long as its slowest load.
 const BATCHES_PER_SECOND: u32 = 25;

@@ -13,27 +13,27 @@ const VALUE_BYTES: u64 = size_of::<u64>() as u64;
 
 /// A file of values indexed by key number. Each peer opens it once.
 #[derive(Debug)]
-pub(super) struct Store {
+pub(crate) struct Store {
     file: File,
 }
 
 impl Store {
     /// Creates a zero-filled sparse file, which uses disk space only for the values written.
-    pub(super) fn create(path: &Path, keys: u32) -> io::Result<()> {
+    pub(crate) fn create(path: &Path, keys: u32) -> io::Result<()> {
         File::create_new(path)?.set_len(u64::from(keys) * VALUE_BYTES)
     }
 
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         Ok(Self { file: File::options().read(true).write(true).open(path)? })
     }
 
-    pub(super) fn read(&self, key: u32) -> io::Result<u64> {
+    pub(crate) fn read(&self, key: u32) -> io::Result<u64> {
         let mut bytes = [0; size_of::<u64>()];
         self.file.read_exact_at(&mut bytes, u64::from(key) * VALUE_BYTES)?;
         Ok(u64::from_le_bytes(bytes))
     }
 
-    pub(super) fn write(&self, key: u32, value: u64) -> io::Result<()> {
+    pub(crate) fn write(&self, key: u32, value: u64) -> io::Result<()> {
         self.file.write_all_at(&value.to_le_bytes(), u64::from(key) * VALUE_BYTES)
     }
 }

@@ -1,7 +1,7 @@
 //! Human-readable formatting of counts and durations.
 
 /// Formats a number with thousands separators, as in `1,234,567`.
-pub(super) fn count(number: u64) -> String {
+pub(crate) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
@@ -14,7 +14,7 @@ pub(super) fn count(number: u64) -> String {
 }
 
 /// Formats a duration with three significant digits and a suitable unit.
-pub(super) fn nanos(nanos: u64) -> String {
+pub(crate) fn nanos(nanos: u64) -> String {
     // The precision that `f64` loses above 2^53 does not affect the first three digits.
     let nanos = nanos as f64;
     let (value, unit) = [(1e9, "s"), (1e6, "ms"), (1e3, "us")]
