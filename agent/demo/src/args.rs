@@ -34,10 +34,12 @@ Report:
   unwatched    invalidations that the demo was too slow to record
   flushes      times a peer cleared entries because it could not recover invalidations
   settled      time from the last write until every peer had caught up
-  latency      time from publishing an invalidation to applying it
+  latency      time from publishing an invalidation to applying it; in optimised builds
 
-A run passes if lost, stale, wrong and unwatched are 0 and it settles within 10 s. In JSON, `ok` \
-is then true, unsent is `untold`, and `stale_untold` is always 0.
+The report omits the rarer counts when they are 0, and the one flush of the restarted peer. A run \
+passes if lost, stale, wrong and unwatched are 0 and it settles within 10 s. In JSON, `ok` is then \
+true, unsent is `untold`, `stale_untold` is always 0, and latencies are representative only if \
+`optimised` is true.
 
 Examples:
   weft demo

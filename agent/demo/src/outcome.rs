@@ -87,6 +87,8 @@ pub(crate) struct Outcome {
     pub(crate) flushes: u64,
     pub(crate) checked: u64,
     pub(crate) stale: u64,
+    /// Whether the build is optimised. If not, the latencies say nothing about Weft's.
+    pub(crate) optimised: bool,
     pub(crate) latency_us: Option<Latency>,
     pub(crate) lives: Vec<ProcessOutcome>,
     /// A sample of the lost records, for debugging.
@@ -102,6 +104,7 @@ pub(crate) struct RunInfo {
     pub(crate) seconds: f64,
     pub(crate) settled_after_seconds: Option<f64>,
     pub(crate) interrupted: bool,
+    pub(crate) optimised: bool,
 }
 
 impl Outcome {
@@ -140,6 +143,7 @@ impl Outcome {
             flushes: processes.iter().map(|process| process.flushes).sum(),
             checked: processes.iter().filter_map(|process| process.checked).sum(),
             stale: processes.iter().map(|process| process.stale).sum(),
+            optimised: run_info.optimised,
             latency_us: None,
             lives: processes,
             lost_examples: verdict
@@ -191,26 +195,23 @@ impl Outcome {
             (false, false) => process.name.clone(),
         };
         let width = self.lives.iter().map(|process| label(process).len()).max().unwrap_or(0);
-        writeln!(
-            f,
-            "  {:width$}  {:>11}  {:>11}  {:>7}  {:>12}  {:>8}  {:>8}",
-            "peer", "published", "applied", "lost", "before join", "p50", "p99"
-        )?;
+        let mut write_row = |[name, published, applied, lost, p50, p99]: [&str; 6]| {
+            write!(f, "  {name:width$}  {published:>11}  {applied:>11}  {lost:>7}")?;
+            if self.optimised {
+                write!(f, "  {p50:>8}  {p99:>8}")?;
+            }
+            f.write_char('\n')
+        };
+        write_row(["peer", "published", "applied", "lost", "p50", "p99"])?;
         for process in &self.lives {
             let format_latency = |pick: fn(&Latency) -> f64| {
                 process.latency_us.as_ref().map_or_else(|| "-".into(), |l| from_micros(pick(l)))
             };
             // A killed process is not required to apply any records.
             let lost = if process.killed { "-".into() } else { count(process.lost) };
-            let before = if process.restarted { count(process.before_join) } else { "-".into() };
             let (p50, p99) = (format_latency(|l| l.p50), format_latency(|l| l.p99));
             let (published, applied) = (count(process.published), count(process.applied));
-            writeln!(
-                f,
-                "  {:width$}  {published:>11}  {applied:>11}  {lost:>7}  {before:>12}  {p50:>8}  \
-                 {p99:>8}",
-                label(process)
-            )?;
+            write_row([&label(process), &published, &applied, &lost, &p50, &p99])?;
         }
         Ok(())
     }
@@ -233,26 +234,25 @@ impl fmt::Display for Outcome {
         let published = format!("invalidations, by {peers} peers in {seconds:.1} s");
         write_row("published", count(self.published), &published)?;
         write_row("lost", count(self.lost), "never applied by a running peer that needed them")?;
-        write_row("unsent", count(self.untold), "still in the killed peer when it died")?;
         write_row(
             "before join",
             count(self.before_join),
-            "not needed: the restarted peer began with an empty cache",
+            "not needed by the restarted peer's empty cache",
         )?;
         if self.checked > 0 {
             let stale_note =
                 format!("of {} cached values differ from the database", count(self.checked));
             write_row("stale", count(self.stale), &stale_note)?;
         }
-        write_row("duplicates", count(self.duplicates), "invalidations applied more than once")?;
+        // A restarted peer flushes its empty cache once.
+        let restarts = self.lives.iter().filter(|process| process.restarted).count() as u64;
+        let flushes = if self.flushes > restarts { self.flushes } else { 0 };
         for (name, value, meaning) in [
+            ("unsent", self.untold, "still in the killed peer when it died"),
+            ("duplicates", self.duplicates, "invalidations applied more than once"),
             ("wrong", self.wrong, "applied invalidations that match nothing published"),
             ("unwatched", self.unwatched, "invalidations that the demo was too slow to record"),
-            (
-                "flushes",
-                self.flushes,
-                "caches cleared as a precaution; a restarted peer does this once",
-            ),
+            ("flushes", flushes, "caches cleared as a precaution, once by the restart"),
         ] {
             if value > 0 {
                 write_row(name, count(value), meaning)?;
@@ -262,12 +262,11 @@ impl fmt::Display for Outcome {
             let value = format!("{settled:.2} s");
             write_row("settled", value, "from the last write until every peer had caught up")?;
         }
-        if let Some(Latency { p50, p99, p999, max }) = self.latency_us {
+        if !self.optimised {
+            writeln!(f, "  latency     needs an optimised build: cargo run --release -- demo")?;
+        } else if let Some(Latency { p50, p99, p999, max }) = self.latency_us {
             let [p50, p99, p999, max] = [p50, p99, p999, max].map(from_micros);
-            writeln!(
-                f,
-                "  latency     p50 {p50}, p99 {p99}, p99.9 {p999}, max {max} (publish to apply)"
-            )?;
+            writeln!(f, "  latency     p50 {p50}, p99 {p99}, p99.9 {p999}, max {max}")?;
         }
         for example in &self.lost_examples {
             writeln!(f, "  {example}")?;
@@ -308,6 +307,7 @@ mod tests {
             seconds: 8.0,
             settled_after_seconds,
             interrupted: false,
+            optimised: true,
         }
     }
 
@@ -337,21 +337,39 @@ mod tests {
         let expected = "
 PASS: no invalidations lost, although a peer was killed while publishing
 
-  peer                  published      applied     lost   before join       p50       p99
-  peer-1                        0        1,000        0             -   70.0 us    410 us
-  peer-2 (killed)               0            0        -             -   70.0 us    410 us
-  peer-2 (restarted)        1,000            0        0             0   70.0 us    410 us
+  peer                  published      applied     lost       p50       p99
+  peer-1                        0        1,000        0   70.0 us    410 us
+  peer-2 (killed)               0            0        -   70.0 us    410 us
+  peer-2 (restarted)        1,000            0        0   70.0 us    410 us
 
   published         1,000  invalidations, by 2 peers in 8.0 s
   lost                  0  never applied by a running peer that needed them
-  unsent                0  still in the killed peer when it died
-  before join           0  not needed: the restarted peer began with an empty cache
+  before join           0  not needed by the restarted peer's empty cache
   stale                 0  of 1,500 cached values differ from the database
-  duplicates            0  invalidations applied more than once
   settled          0.10 s  from the last write until every peer had caught up
-  latency     p50 70.0 us, p99 410 us, p99.9 1.30 ms, max 2.00 ms (publish to apply)
+  latency     p50 70.0 us, p99 410 us, p99.9 1.30 ms, max 2.00 ms
 ";
         assert_eq!(outcome(run_info(), 0).to_string(), expected);
+    }
+
+    #[test]
+    fn unoptimised_run_shows_no_latency() {
+        let outcome = outcome(RunInfo { optimised: false, ..run_info() }, 0);
+        let text = outcome.to_string();
+        assert!(!text.contains(" us") && !text.contains("p99"), "{text}");
+        assert!(text.ends_with("an optimised build: cargo run --release -- demo\n"), "{text}");
+        assert!(outcome.to_json().contains(r#""optimised": false"#));
+    }
+
+    #[test]
+    fn unusual_counts_get_a_row() {
+        let unusual = Outcome { untold: 7, duplicates: 8, flushes: 2, ..outcome(run_info(), 0) };
+        let text = unusual.to_string();
+        let words = Vec::from_iter(text.split_whitespace()).join(" ");
+        for row in ["unsent 7", "duplicates 8", "flushes 2"] {
+            assert!(words.contains(row), "{text}");
+        }
+        assert!(text.lines().all(|line| line.len() <= 80), "{text}");
     }
 
     #[test]

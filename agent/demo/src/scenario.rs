@@ -104,8 +104,9 @@ impl Scenario {
             template.keys = trace.keys;
         }
         Store::create(&files.store(), template.keys).context("cannot create the database file")?;
-        let run_info =
-            RunInfo { peers: args.peers, rate: args.rate, seed: args.seed, ..RunInfo::default() };
+        let DemoArgs { peers, rate, seed, .. } = args;
+        let optimised = env!("OPT_LEVEL") != "0";
+        let run_info = RunInfo { peers, rate, seed, optimised, ..RunInfo::default() };
         Ok(Self { args, interrupted, fleet, screen, template, trace_len, run_info })
     }
 
@@ -146,7 +147,6 @@ impl Scenario {
 
     /// Starts all peers and waits until they have discovered each other.
     fn start_peers(&mut self) -> anyhow::Result<()> {
-        let start = Instant::now();
         let peers = self.args.peers;
         self.screen.print_event(&format!(
             "starting {peers} processes (peers), each caching one shared database"
@@ -174,22 +174,16 @@ impl Scenario {
                 views.join(", ")
             );
         }
-        let elapsed = start.elapsed().as_secs_f64();
-        self.screen
-            .print_event(&format!("the peers found each other on 127.0.0.1 in {elapsed:.1} s"));
         Ok(())
     }
 
     /// Runs the workload for the planned time, killing and restarting one peer partway through.
     fn publish(&mut self, start: Instant, planned: Duration) -> anyhow::Result<()> {
         let rate = count(self.args.rate.into());
-        let key_source = if self.trace_len > 0 { "keys from the trace" } else { "random keys" };
+        let key_source = if self.trace_len > 0 { "traced keys" } else { "random keys" };
         self.screen.print_event(&format!(
-            "each peer reads through its cache and writes {rate} {key_source}/s"
+            "each peer reads, and writes and invalidates {rate} {key_source}/s"
         ));
-        self.screen.print_event(
-            "each write invalidates its key on every peer, before and after it commits",
-        );
         self.fleet.broadcast(PeerCommand::Start);
         self.wait_until(start + planned * KILL_AT_PERCENT / 100)?;
 
@@ -206,7 +200,6 @@ impl Scenario {
 
         // Reuse the old address, as a restarted service would.
         self.template.bind = addr.parse().context("a peer reported no address")?;
-        let restarted_at = Instant::now();
         let restarted = self.spawn(victim, Owed::FromJoin)?;
         let pid = self.fleet.processes[restarted].pid();
         self.screen.print_event(&format!("restarted {name} (pid {pid}) with an empty cache"));
@@ -220,9 +213,6 @@ impl Scenario {
                 REJOIN_TIMEOUT.as_secs()
             );
         }
-        let elapsed = restarted_at.elapsed().as_secs_f64();
-        self.screen
-            .print_event(&format!("{name} rejoined after {elapsed:.1} s and resumes writing"));
         self.fleet.send(restarted, PeerCommand::Start);
         self.wait_until((start + planned).max(repeated_at).max(Instant::now() + AFTER_REJOIN_MIN))
     }
@@ -230,7 +220,7 @@ impl Scenario {
     /// Stops the workload and waits until every live peer has applied all records it is required
     /// to.
     fn settle(&mut self) -> anyhow::Result<()> {
-        self.screen.print_event("writes stopped; waiting for the last invalidations to arrive");
+        self.screen.print_event("writes stop; comparing every cached value with the database");
         self.fleet.broadcast(PeerCommand::Stop);
         let start = Instant::now();
         let complete = |scenario: &mut Self| {
@@ -249,7 +239,6 @@ impl Scenario {
 
     /// Makes every peer compare its cache with the store.
     fn check(&mut self) -> anyhow::Result<()> {
-        self.screen.print_event("comparing every cached value with the database");
         self.fleet.broadcast(PeerCommand::Check);
         let checked = |scenario: &mut Self| {
             scenario.fleet.live().all(|process| process.report.checked.is_some())
@@ -318,8 +307,6 @@ impl Scenario {
                 published: result.published,
                 applied: result.applied,
                 behind: result.behind,
-                p99: (!process.latencies.is_empty())
-                    .then(|| process.latencies.value_at_quantile(0.99)),
             };
             match rows.iter_mut().find(|earlier| earlier.name == row.name) {
                 Some(earlier) => {

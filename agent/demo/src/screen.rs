@@ -1,20 +1,16 @@
 //! Live progress display. It writes to stderr, so stdout has only the result.
 //!
-//! A terminal gets a table redrawn in place below the events; anything else gets one line per
-//! second. [`render`] and [`plain_line`] are pure functions.
+//! A terminal gets a table redrawn in place below the events; anything else gets only the events.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use crate::format::{count, nanos};
+use crate::format::count;
 
 /// Interval between table redraws, short enough to look live and long enough to read.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval between progress lines when stderr is not a terminal.
-const PLAIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Explains the columns; shown above the table.
-const LEGEND: &str =
-    "  Invalidations per peer. behind: not yet applied. p99: publish-to-apply latency.";
+const LEGEND: &str = "  Invalidations per peer. Those that it has yet to apply are \"behind\".";
 
 /// The displayed state of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +33,7 @@ impl State {
         }
     }
 
-    /// Returns the ANSI colour code of the state. Plain output is never coloured.
+    /// Returns the ANSI colour code of the state.
     fn colour(self) -> &'static str {
         match self {
             Self::Publishing | Self::Ready => "32",
@@ -57,8 +53,6 @@ pub(crate) struct Row {
     pub(crate) applied: u64,
     /// Number of records that the peer is required to apply but has not yet.
     pub(crate) behind: u64,
-    /// 99th percentile latency in nanoseconds, or `None` before the first sample.
-    pub(crate) p99: Option<u64>,
 }
 
 /// The progress display.
@@ -90,17 +84,12 @@ impl Screen {
 
     /// Returns whether the next redraw is due.
     pub(crate) fn is_due(&self) -> bool {
-        let interval = if self.terminal { REDRAW_INTERVAL } else { PLAIN_INTERVAL };
-        self.drawn_at.elapsed() >= interval
+        self.terminal && self.drawn_at.elapsed() >= REDRAW_INTERVAL
     }
 
-    /// Redraws the table, or prints a progress line.
+    /// Redraws the table.
     pub(crate) fn draw(&mut self, rows: &[Row]) {
         self.drawn_at = Instant::now();
-        if !self.terminal {
-            write_stderr(&format!("{} {}\n", timestamp(self.start.elapsed()), plain_line(rows)));
-            return;
-        }
         let erase = self.erase();
         let mut table = vec![String::new(), LEGEND.to_owned()];
         table.extend(render(rows, self.colour));
@@ -137,8 +126,8 @@ fn timestamp(elapsed: Duration) -> String {
 pub(crate) fn render(rows: &[Row], colour: bool) -> Vec<String> {
     let width = rows.iter().map(|row| row.name.len()).max().unwrap_or(0).max("peer".len());
     let mut lines = vec![format!(
-        "  {:width$}  {:10}  {:>11}  {:>11}  {:>8}  {:>8}",
-        "peer", "state", "published", "applied", "behind", "p99"
+        "  {:width$}  {:10}  {:>11}  {:>11}  {:>8}",
+        "peer", "state", "published", "applied", "behind"
     )];
     lines.extend(rows.iter().map(|row| {
         let mut state = format!("{:10}", row.state.as_str());
@@ -146,30 +135,11 @@ pub(crate) fn render(rows: &[Row], colour: bool) -> Vec<String> {
             state = format!("\x1b[{}m{state}\x1b[0m", row.state.colour());
         }
         let name = &row.name;
-        let p99 = row.p99.map_or_else(|| "-".into(), nanos);
         let (published, applied) = (count(row.published), count(row.applied));
         let behind = count(row.behind);
-        format!("  {name:width$}  {state}  {published:>11}  {applied:>11}  {behind:>8}  {p99:>8}")
+        format!("  {name:width$}  {state}  {published:>11}  {applied:>11}  {behind:>8}")
     }));
     lines
-}
-
-/// Summarises all rows in one line.
-pub(crate) fn plain_line(rows: &[Row]) -> String {
-    let published = rows.iter().map(|row| row.published).sum();
-    let applied = rows.iter().map(|row| row.applied).sum();
-    let behind = rows.iter().map(|row| row.behind).max().unwrap_or(0);
-    let p99 = rows.iter().filter_map(|row| row.p99).max().map_or_else(|| "-".into(), nanos);
-    let mut line = format!(
-        "invalidations: {} published, {} applied, max backlog {}, worst p99 latency {p99}",
-        count(published),
-        count(applied),
-        count(behind)
-    );
-    for row in rows.iter().filter(|row| matches!(row.state, State::Joining | State::Killed)) {
-        line.push_str(&format!(", {} {}", row.name, row.state.as_str()));
-    }
-    line
 }
 
 #[cfg(test)]
@@ -177,28 +147,27 @@ mod tests {
     use super::*;
 
     fn rows() -> Vec<Row> {
-        let row = |name: &str, state, published, behind, p99| Row {
+        let row = |name: &str, state, published, behind| Row {
             name: name.into(),
             state,
             published,
             applied: 4 * published,
             behind,
-            p99,
         };
         vec![
-            row("peer-1", State::Publishing, 16_004, 3, Some(412_000)),
-            row("peer-2", State::Killed, 9_120, 0, Some(1_240_000)),
-            row("peer-3", State::Joining, 0, 0, None),
+            row("peer-1", State::Publishing, 16_004, 3),
+            row("peer-2", State::Killed, 9_120, 0),
+            row("peer-3", State::Joining, 0, 0),
         ]
     }
 
     #[test]
     fn table_columns_are_aligned() {
         let expected = "
-  peer    state         published      applied    behind       p99
-  peer-1  publishing       16,004       64,016         3    412 us
-  peer-2  killed            9,120       36,480         0   1.24 ms
-  peer-3  joining               0            0         0         -";
+  peer    state         published      applied    behind
+  peer-1  publishing       16,004       64,016         3
+  peer-2  killed            9,120       36,480         0
+  peer-3  joining               0            0         0";
         assert_eq!(render(&rows(), false).join("\n"), expected.trim_start_matches('\n'));
     }
 
@@ -215,14 +184,5 @@ mod tests {
             })
             .collect();
         assert_eq!(stripped, render(&rows(), false));
-    }
-
-    #[test]
-    fn plain_line_names_killed_and_joining_peers() {
-        assert_eq!(
-            plain_line(&rows()),
-            "invalidations: 25,124 published, 100,496 applied, max backlog 3, \
-             worst p99 latency 1.24 ms, peer-2 killed, peer-3 joining"
-        );
     }
 }
