@@ -8,6 +8,8 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::mem::take;
 use std::pin::Pin;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -62,6 +64,8 @@ pub(super) enum Expected {
 /// A read from the source that completes later.
 #[derive(Default)]
 pub(super) struct SourceRead {
+    /// Whether the source has been read, although the value may still be on its way.
+    pub(super) has_read: AtomicBool,
     value: OnceLock<Item>,
     wakers: Mutex<Vec<Waker>>,
 }
@@ -300,9 +304,13 @@ impl Run {
         }
         let (cache, text) =
             (Arc::clone(&self.caches[peer.0]), self.key_names[key as usize].clone());
-        let future = Box::pin(async move {
-            cache.get_or_load(text, async move || Ok(source_read.wait().await)).await
-        });
+        let source_reads = Arc::clone(&self.source_reads);
+        let load = async move || {
+            // A caller that has waited for an overtaken load starts its own only afterwards.
+            let is_late = source_read.has_read.load(Relaxed);
+            Ok(if is_late { source_reads.begin(peer, key) } else { source_read }.wait().await)
+        };
+        let future = Box::pin(async move { cache.get_or_load(text, load).await });
         self.call(Call { peer, kind: CallKind::Load { key, floors: vec![floor], future } });
     }
 

@@ -25,6 +25,12 @@ use crate::types::LoadError;
 pub(super) struct SourceReads(Mutex<Vec<(PeerAt, u32, Arc<SourceRead>)>>);
 
 impl SourceReads {
+    pub(super) fn begin(&self, peer: PeerAt, key: u32) -> Arc<SourceRead> {
+        let source_read = Arc::default();
+        self.lock().push((peer, key, Arc::clone(&source_read)));
+        source_read
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<(PeerAt, u32, Arc<SourceRead>)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -56,9 +62,7 @@ impl Loader {
             {
                 return Ok(response);
             }
-            let source_read = Arc::<SourceRead>::default();
-            source_reads.lock().push((peer, key, Arc::clone(&source_read)));
-            Ok(Answer::from(source_read.wait().await))
+            Ok(Answer::from(source_reads.begin(peer, key).wait().await))
         };
         cache.get_or_load_with(text, load).await
     }

@@ -8,6 +8,7 @@
 //! and have tags, and some have leases. Occasionally, many keys are invalidated at once.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use weft_proto::wire::note::Priority;
@@ -363,6 +364,9 @@ impl Run {
     fn load_read(&mut self, id: u32) {
         if let Some(pending) = &mut self.pending[id as usize] {
             pending.version = self.checker.read_source(pending.key);
+            if let Handle::SharedLoad(source_read) = &pending.handle {
+                source_read.has_read.store(true, Relaxed);
+            }
         }
         let delay = self.rng.time(LOAD_DELAY);
         self.schedule(self.sim.now() + delay, Action::LoadFill(id));
