@@ -76,11 +76,8 @@ impl Call for Forward<'_> {
 fn apply_locally(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
     let other_region = record.note.as_ref().and_then(|note| Some(note.region.as_ref()?.as_str()));
     let text = record.text.as_deref().filter(|_| record.kind == RecordKind::Push);
-    match (record.kind, text.and_then(PushRecord::read)) {
-        (_, Some(push)) => Arc::clone(cache).push(record.hash, &push, other_region),
-        (RecordKind::Cascade | RecordKind::Value, _) => {
-            Record::with_queued(record, |record| record.apply(&**cache));
-        }
-        _ => Record::with_queued(record, |record| record.receive(&**cache)),
+    match text.and_then(PushRecord::read) {
+        Some(push) => Arc::clone(cache).push(record.hash, &push, other_region),
+        None => Record::with_queued(record, |record| record.receive(&**cache)),
     }
 }

@@ -214,3 +214,22 @@ fn invalid_lease_is_rejected_and_malformed_lease_record_flushes() {
     Record::of_text(RecordKind::Lease, b"soon a", None).receive(&*cache);
     assert_eq!(cached_keys(&users), [""; 0]);
 }
+
+#[cfg(feature = "regions")]
+#[tokio::test]
+async fn gateway_receives_imported_records_as_its_peers_do() {
+    use weft_proto::wire::value::{ValueChange, ValueRecord};
+
+    let pair = Pair::new();
+    let caches = [&pair.local, &pair.remote].map(|fixture| fixture.cache::<u8>("users"));
+    let deletion = ValueRecord { version: 1, key: b"ann", of: None, change: ValueChange::Delete };
+    let (key, text) = (pair.local.record("ann"), deletion.text().map(Into::into));
+    let value = Outgoing { kind: RecordKind::Value, text, ..key.clone() };
+    let records = vec![value, Outgoing { kind: RecordKind::Cascade, ..key }];
+    ops::forward(&pair.local.registry, &pair.local.publisher(), records).await.unwrap();
+    pair.deliver();
+    for cache in caches {
+        assert_eq!(cache.stats().keys_received, 1);
+        assert!(cache.shared.store.has_usage(weft_cache::Usage::Invalidated));
+    }
+}
