@@ -80,12 +80,12 @@ pub(crate) fn defer(level: tracing::Level, event: impl FnOnce() + Send + 'static
     if level > LevelFilter::current() && has_been_set() {
         return;
     }
-    run_deferred(event);
+    run_deferred(Box::new(event));
 }
 
 /// Runs logging or tracing code of the application on the logging thread. Drops it if the queue is
-/// full.
-pub(crate) fn run_deferred(task: impl FnOnce() + Send + 'static) {
+/// full. The task is boxed so that this is compiled once, and not for each log statement.
+pub(crate) fn run_deferred(task: Box<dyn FnOnce() + Send>) {
     if LOG.waiting() < EVENTS_MAX {
         LOG.leave(move || dispatch_event(task));
     } else {

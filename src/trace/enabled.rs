@@ -35,14 +35,14 @@ pub(crate) fn applied(note: &Note, origin: Origin, namespace: &str, kind: Record
     let Some(trace) = note.trace else { return };
     let (start_time, namespace) = (SystemTime::now(), namespace.to_owned());
     let reason = note.reason.clone();
-    log::run_deferred(move || {
+    log::run_deferred(Box::new(move || {
         let mut attributes = record_attributes(&namespace, kind, reason);
         attributes.push(KeyValue::new("weft.origin", origin.to_string()));
         let span = SpanBuilder::from_name("weft apply").with_kind(SpanKind::Consumer);
         let span = span.with_start_time(start_time).with_attributes(attributes);
         // Dropping the span ends it.
         drop(global::tracer("weft").build_with_context(span, &context_of(trace, true)));
-    });
+    }));
 }
 
 /// A span that ends when its last clone is dropped, or no span if the caller is not being traced.

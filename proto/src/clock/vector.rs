@@ -163,6 +163,13 @@ impl PartialOrd for VectorClock {
 impl Extend<(u64, u64)> for VectorClock {
     fn extend<I: IntoIterator<Item = (u64, u64)>>(&mut self, entries: I) {
         self.entries.extend(entries.into_iter().filter(|&(_, counter)| counter > 0));
+        self.normalise();
+    }
+}
+
+impl VectorClock {
+    /// Separate from `extend`, so that the sort is compiled once and not for each iterator type.
+    fn normalise(&mut self) {
         // The highest counter of an actor sorts first, and `dedup_by_key` keeps the first.
         self.entries.sort_unstable_by_key(|&(actor, counter)| (actor, !counter));
         self.entries.dedup_by_key(|&mut (actor, _)| actor);
