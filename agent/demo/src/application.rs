@@ -17,6 +17,7 @@ use weft::{Cache, GroupWrite, Mesh, monotonic_nanos};
 use weft_proto::id::{ClusterName, KeyHasher, PeerName};
 use weft_proto::limits::GROUP_KEYS_MAX;
 
+use crate::IS_OPTIMISED;
 use crate::journal::{Origin, Published, PublishedWriter};
 use crate::keys::{KeyStream, Trace, format_key};
 use crate::protocol::{Files, PeerArgs};
@@ -30,7 +31,8 @@ const REPEAT_AFTER: Duration = Duration::from_secs(2);
 pub(crate) const REPEATED_WITHIN: Duration =
     Duration::from_millis(REPEAT_AFTER.as_secs() * 1_250 + 200);
 /// Minimum time between batches that are not full, so that several writes share an announcement.
-const BATCH_INTERVAL: Duration = Duration::from_millis(5);
+/// At the shorter one, packets alone would keep five unoptimised peers busy on two cores.
+const BATCH_INTERVAL: Duration = Duration::from_millis(if IS_OPTIMISED { 5 } else { 50 });
 /// Cache reads per write. Caches are read more often than written, and the reads keep them
 /// populated.
 const READS_PER_WRITE: u32 = 4;

@@ -23,7 +23,8 @@ const FAILED: u8 = 4;
     after_long_help = HELP.replace("weft demo", "cargo demo"),
     args_conflicts_with_subcommands = true,
     disable_help_subcommand = true,
-    // Unoptimised peers would need two cores at the rate of `weft demo`.
+    // At the rate of `weft demo`, unoptimised peers would need more than two cores.
+    mut_arg("seconds", |seconds| seconds.default_value("10")),
     mut_arg("rate", |rate| rate.default_value("1000")),
 )]
 struct Cli {

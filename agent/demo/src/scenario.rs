@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use thiserror::Error;
 
+use crate::IS_OPTIMISED;
 use crate::application::REPEATED_WITHIN;
 use crate::args::DemoArgs;
 use crate::fleet::{ChildProcess, Fleet, TempDir, latency_histogram};
@@ -105,8 +106,7 @@ impl Scenario {
         }
         Store::create(&files.store(), template.keys).context("cannot create the database file")?;
         let DemoArgs { peers, rate, seed, .. } = args;
-        let optimised = env!("OPT_LEVEL") != "0";
-        let run_info = RunInfo { peers, rate, seed, optimised, ..RunInfo::default() };
+        let run_info = RunInfo { peers, rate, seed, optimised: IS_OPTIMISED, ..RunInfo::default() };
         Ok(Self { args, interrupted, fleet, screen, template, trace_len, run_info })
     }
 
