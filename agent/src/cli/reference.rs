@@ -1,6 +1,7 @@
-//! Generates the commands and flags of `docs/reference/cli.md` from their help texts.
+//! Generates the commands and flags of `docs/reference/cli.md` from their help texts, and their
+//! list in `tests/surface`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Arg, Args, Command, CommandFactory as _};
 
@@ -9,7 +10,7 @@ use super::client::ConnectionArgs;
 use super::exit::EXIT_CODES_HELP;
 use super::help::GROUPS;
 use crate::config::SettingArgs;
-use crate::reference::{assert_block_current, describe, markdown, table};
+use crate::reference::{assert_block_current, assert_current, describe, markdown, table};
 
 const PAGE: &str = "docs/reference/cli.md";
 const HEADER: [&str; 3] = ["Argument", "Default", "Description"];
@@ -50,6 +51,29 @@ fn cli_reference_is_current() {
     assert_block_current(PAGE, "client options", &client_options);
     assert_block_current(PAGE, "exit codes", &table(["Code", "Meaning"], exit_codes));
     assert_block_current(PAGE, "commands", &Vec::from_iter(blocks).join("\n\n"));
+}
+
+/// Unlike the manual, this list has the hidden commands and flags, and every alias.
+#[test]
+fn surface_reference_is_current() {
+    fn list(command: &Command, path: &str, lines: &mut BTreeSet<String>) {
+        for arg in command.get_arguments() {
+            let longs = arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default());
+            let shorts =
+                arg.get_short().into_iter().chain(arg.get_all_short_aliases().unwrap_or_default());
+            lines.extend(longs.map(|long| format!("{path} --{long}\n")));
+            lines.extend(shorts.map(|short| format!("{path} -{short}\n")));
+            lines.extend(arg.is_positional().then(|| format!("{path} <{}>\n", arg.get_id())));
+        }
+        for child in command.get_subcommands() {
+            let names = [child.get_name()].into_iter().chain(child.get_all_aliases());
+            lines.extend(names.map(|name| format!("{path} {name}\n")));
+            list(child, &format!("{path} {}", child.get_name()), lines);
+        }
+    }
+    let mut lines = BTreeSet::new();
+    list(&Cli::command(), "weft", &mut lines);
+    assert_current("tests/surface/commands.txt", &String::from_iter(lines));
 }
 
 /// The sections of the commands, in which each shared flag is described once.
