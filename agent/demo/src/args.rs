@@ -111,8 +111,8 @@ pub struct DemoArgs {
     /// Run until Ctrl-C, and print a link to the live dashboard
     ///
     /// The peers have the caches users, products and carts. The key user:42 changes often, which
-    /// makes it good to trace. The Redis servers have no password. --seconds and --trace do not
-    /// apply.
+    /// makes it good to trace. The Redis servers have no password. Excludes --seconds and
+    /// --trace.
     ///
     /// With --output json, each line has an `event`: `ready` (with `url`, `agent`, `redis` and
     /// `pids`), `killed` (`peer`, `pid`, `restart_in_ms`) or `restarted` (`peer`, `pid`).

@@ -39,7 +39,9 @@ pub use self::{
     protocol::PeerArgs,
 };
 
-const IS_OPTIMISED: bool = !matches!(env!("OPT_LEVEL").as_bytes(), b"0");
+/// Whether latencies in this build are representative.
+#[doc(hidden)]
+pub const IS_OPTIMISED: bool = !matches!(env!("OPT_LEVEL").as_bytes(), b"0");
 /// The exit code after a signal: 128 + SIGINT.
 const INTERRUPTED: u8 = 130;
 

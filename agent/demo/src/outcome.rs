@@ -208,7 +208,8 @@ impl Outcome {
                 process.latency_us.as_ref().map_or_else(|| "-".into(), |l| from_micros(pick(l)))
             };
             // A killed process is not required to apply any records.
-            let lost = if process.killed { "-".into() } else { count(process.lost) };
+            let lost =
+                if process.killed || self.interrupted { "-".into() } else { count(process.lost) };
             let (p50, p99) = (format_latency(|l| l.p50), format_latency(|l| l.p99));
             let (published, applied) = (count(process.published), count(process.applied));
             write_row([&label(process), &published, &applied, &lost, &p50, &p99])?;
@@ -231,19 +232,20 @@ impl fmt::Display for Outcome {
             writeln!(f, "{}", format!("  {name:12}{value:>11}  {meaning}").trim_end())
         };
         let (peers, seconds) = (self.peers, self.seconds);
-        let published = format!("invalidations, by {peers} peers in {seconds:.1} s");
+        let published = format!("invalidations (two per write) by {peers} peers in {seconds:.1} s");
         write_row("published", count(self.published), &published)?;
+        // The other counts would include records that are still in flight.
+        if self.interrupted {
+            return Ok(());
+        }
         write_row("lost", count(self.lost), "never applied by a running peer that needed them")?;
         write_row(
             "before join",
             count(self.before_join),
             "not needed by the restarted peer's empty cache",
         )?;
-        if self.checked > 0 {
-            let stale_note =
-                format!("of {} cached values differ from the database", count(self.checked));
-            write_row("stale", count(self.stale), &stale_note)?;
-        }
+        let checked = format!("of {} cached values differ from the database", count(self.checked));
+        write_row("stale", count(self.stale), &checked)?;
         // A restarted peer flushes its empty cache once.
         let restarts = self.lives.iter().filter(|process| process.restarted).count() as u64;
         let flushes = if self.flushes > restarts { self.flushes } else { 0 };
@@ -263,7 +265,10 @@ impl fmt::Display for Outcome {
             write_row("settled", value, "from the last write until every peer had caught up")?;
         }
         if !self.optimised {
-            writeln!(f, "  latency     needs an optimised build: cargo run --release -- demo")?;
+            writeln!(
+                f,
+                "  latency     needs an optimised build: cargo run --release -p weft-demo"
+            )?;
         } else if let Some(Latency { p50, p99, p999, max }) = self.latency_us {
             let [p50, p99, p999, max] = [p50, p99, p999, max].map(from_micros);
             writeln!(f, "  latency     p50 {p50}, p99 {p99}, p99.9 {p999}, max {max}")?;
@@ -342,7 +347,7 @@ PASS: no invalidations lost, although a peer was killed while publishing
   peer-2 (killed)               0            0        -   70.0 us    410 us
   peer-2 (restarted)        1,000            0        0   70.0 us    410 us
 
-  published         1,000  invalidations, by 2 peers in 8.0 s
+  published         1,000  invalidations (two per write) by 2 peers in 8.0 s
   lost                  0  never applied by a running peer that needed them
   before join           0  not needed by the restarted peer's empty cache
   stale                 0  of 1,500 cached values differ from the database
@@ -357,8 +362,14 @@ PASS: no invalidations lost, although a peer was killed while publishing
         let outcome = outcome(RunInfo { optimised: false, ..run_info() }, 0);
         let text = outcome.to_string();
         assert!(!text.contains(" us") && !text.contains("p99"), "{text}");
-        assert!(text.ends_with("an optimised build: cargo run --release -- demo\n"), "{text}");
+        assert!(text.ends_with("an optimised build: cargo run --release -p weft-demo\n"), "{text}");
         assert!(outcome.to_json().contains(r#""optimised": false"#));
+    }
+
+    #[test]
+    fn interrupted_run_reports_no_losses() {
+        let text = outcome(RunInfo { interrupted: true, ..run_info() }, 3).to_string();
+        assert!(text.ends_with("by 2 peers in 8.0 s\n") && !text.contains(" 3 "), "{text}");
     }
 
     #[test]

@@ -182,7 +182,7 @@ impl Scenario {
         let rate = count(self.args.rate.into());
         let key_source = if self.trace_len > 0 { "traced keys" } else { "random keys" };
         self.screen.print_event(&format!(
-            "each peer reads, and writes and invalidates {rate} {key_source}/s"
+            "each peer reads through its cache, and writes {rate} {key_source}/s"
         ));
         self.fleet.broadcast(PeerCommand::Start);
         self.wait_until(start + planned * KILL_AT_PERCENT / 100)?;

@@ -2,11 +2,14 @@
 
 use serde::Serialize;
 use serde_json::json;
-use weft_demo::Format;
+use weft::text::shell_word;
+use weft_demo::{Format, IS_OPTIMISED};
 
 use crate::cli::exit::Failure;
 use crate::cli::output;
 use crate::http::types::SCHEMA;
+
+const UNOPTIMISED: &str = "This build is unoptimised, so its latencies are not representative.\n";
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
@@ -44,15 +47,21 @@ impl Event {
 
     fn text(&self) -> String {
         match self {
-            Self::Ready { url, agent, redis, pids } => format!(
-                "{} peers are running under load. Open the dashboard:\n\n  {url}\n\n\
-                 The link signs one browser in, within 60 s. For another link, run:\n\n  \
-                 weft dashboard --agent {agent}\n\n\
-                 `weft top` and `weft doctor` take the same --agent. To use the Redis server:\n\n  \
-                 redis-cli -u {redis}\n\n\
-                 Press Ctrl-C to stop.\n",
-                pids.len() + 1
-            ),
+            Self::Ready { url, agent, redis, pids } => {
+                // Under `cargo demo`, the program is not installed.
+                let weft = std::env::args_os().next().unwrap_or_else(|| "weft".into());
+                let weft = shell_word(&weft.to_string_lossy());
+                let caveat = if IS_OPTIMISED { "" } else { UNOPTIMISED };
+                format!(
+                    "{} peers are running under load. Open the dashboard:\n\n  {url}\n\n\
+                     The link signs one browser in, within 60 s. For another link, run:\n\n  \
+                     {weft} dashboard --agent {agent}\n\n\
+                     The commands `top` and `doctor` take the same --agent. To use the Redis \
+                     server:\n\n  redis-cli -u {redis}\n\n\
+                     {caveat}Press Ctrl-C to stop.\n",
+                    pids.len() + 1
+                )
+            }
             Self::Killed { peer, pid, restart_in_ms } => format!(
                 "killed {peer} (pid {pid}) with SIGKILL; it restarts in {} s",
                 *restart_in_ms as f64 / 1_000.0
