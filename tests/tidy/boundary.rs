@@ -23,7 +23,10 @@ impl Boundary {
         let is_service =
             |module: Option<&String>| module.is_some_and(|it| self.services.contains(&it.as_str()));
         let report = |location: &str, name: &str| {
-            format!("{location}: the core uses `{name}`; call it through {root}/{}.rs", self.file)
+            format!(
+                "{location}: the core uses `{name}`; add a method for that to {root}/{}.rs",
+                self.file
+            )
         };
         let mut violations = Vec::new();
         for Edge { from, to, path, location } in &Graph::new(sources, root).edges {

@@ -62,7 +62,7 @@ fn boundary_rejects_services_in_the_core() {
         "fn f() { mesh.replicas().stop() }",
         "fn f() { let Services { replicas, .. } = services; }",
     ] {
-        assert_one(&boundary("src/high/a.rs", code), "call it through src/mid.rs");
+        assert_one(&boundary("src/high/a.rs", code), "add a method for that to src/mid.rs");
         assert_none(boundary("src/top.rs", code));
     }
     assert_none(boundary("src/high/a.rs", "fn f(replicas: crate::mid::Alias) {}"));
