@@ -133,6 +133,7 @@ pub mod strong;
 #[doc(hidden)]
 pub mod text;
 mod trace;
+mod tree;
 mod types;
 mod view;
 pub mod watch;

@@ -10,6 +10,7 @@ use chitchat::{ChitchatId, NodeState};
 use thiserror::Error;
 
 use crate::reserved::DETECTOR_KEY;
+use crate::tree::CollectTree as _;
 
 /// Maximum metadata entries per peer. A few dozen are in use, and 256 entries of the maximum size
 /// still propagate within minutes.
@@ -150,8 +151,10 @@ impl NodeMetadata {
     }
 
     fn from_state(id: &ChitchatId, state: &NodeState, revision: Revision) -> Self {
-        let entries: BTreeMap<String, String> =
-            state.key_values().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let entries: BTreeMap<String, String> = state
+            .key_values()
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect_tree();
         let bytes = state
             .key_values_including_deleted()
             .map(|(key, versioned)| key.len() + versioned.value.len())

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::digest::{self, Digest, Progress};
 use super::shared::Shared;
 use super::{fragment, framing, lock};
+use crate::tree::CollectTree as _;
 
 /// A transport that hands its single [`MeshSocket`] to chitchat.
 pub(super) struct MeshTransport(Mutex<Option<MeshSocket>>);
@@ -70,7 +71,7 @@ impl MeshSocket {
 
     fn remove_departed(&self, digest: &mut Digest) -> Digest {
         let departed = self.shared.roster().departed(&self.own, digest);
-        departed.iter().filter_map(|id| digest.remove_entry(id)).collect()
+        departed.iter().filter_map(|id| digest.remove_entry(id)).collect_tree()
     }
 
     fn edit_outgoing(&mut self, digest: &mut Digest, is_response: bool) {

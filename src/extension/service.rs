@@ -16,6 +16,7 @@ use super::route::Relayed;
 use super::shared::ExtensionTable;
 use crate::channel::Packet;
 use crate::replicated::ReplicaService;
+use crate::tree::CollectTree as _;
 
 /// How often a dropped extension's farewell is sent, since nothing acknowledges it. A member that
 /// misses all copies is refused when it next sends.
@@ -218,7 +219,7 @@ impl ExtensionService {
             let live = node
                 .members()
                 .filter(|(member, state)| state.is_live() && member.peer() != own.peer);
-            let live = live.map(|(member, _)| member.origin()).collect();
+            let live = live.map(|(member, _)| member.origin()).collect_tree();
             instance.set_members(&live, &mut self.sessions, now);
         }
     }

@@ -17,6 +17,7 @@ use weft_proto::wire::record::{RecordKind, message_text};
 use super::source::Source;
 use crate::ops::{AckError, Acked, Acks, Refusal};
 use crate::publish::Outgoing;
+use crate::tree::CollectTree as _;
 use crate::types::PublishError;
 use crate::watch::CANARY_NAMESPACE;
 
@@ -85,5 +86,5 @@ fn publish(source: &Source) -> Result<(), PublishError> {
 fn delivered(acks: Acks) -> Canary {
     let micros = |after: Duration| u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
     let round_trip_us = acks.by.into_iter().map(|ack| (ack.peer, Some(micros(ack.after))));
-    Canary { round_trip_us: round_trip_us.collect(), error: None }
+    Canary { round_trip_us: round_trip_us.collect_tree(), error: None }
 }

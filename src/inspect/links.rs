@@ -11,6 +11,7 @@ use super::recorder::millis;
 use super::source::Source;
 use super::summary;
 use crate::rpc::{self, DECLINED};
+use crate::tree::CollectTree as _;
 use crate::view::{Finding, Member, MemberPath, MemberState, View};
 
 /// The number of links in a report, which keeps it below the 1 MiB limit of a response.
@@ -145,7 +146,7 @@ fn links(view: &View, view_age: Duration, only: Option<&BTreeSet<String>>) -> Ve
 
     let streams = view.status.streams.iter();
     let streams: BTreeMap<_, _> =
-        streams.map(|stream| ((stream.peer.as_str(), stream.boot), stream)).collect();
+        streams.map(|stream| ((stream.peer.as_str(), stream.boot), stream)).collect_tree();
     let link = |(member, path): (&Member, &MemberPath)| {
         let stream = streams.get(&(member.name.as_str(), member.boot));
         let state = match member.state {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::report::{Counters, Event, HistorySample};
+use crate::tree::CollectTree as _;
 use crate::view::{Finding, HealthRules, LASTING, Member, MemberState, OperationStats};
 
 pub(super) const SAMPLE_INTERVAL: Duration = LASTING;
@@ -111,7 +112,7 @@ impl Recorder {
     /// Records the present refusals. Call it with each [`sample`](Self::sample).
     pub(super) fn sample_refusals(&mut self, present: Vec<Finding>) {
         let entry = |it: Finding| (it.code.clone(), self.refusals.contains_key(&it.code));
-        self.refusals = present.into_iter().map(entry).collect();
+        self.refusals = present.into_iter().map(entry).collect_tree();
     }
 
     /// Keeps those of the `present` refusals that the last two samples had too.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::tree::CollectTree as _;
 use crate::view::Finding;
 
 /// The state of one peer, returned by [`Inspector::summary`](super::Inspector::summary).
@@ -147,7 +148,7 @@ impl RoleSummary {
     /// Creates the summary of a role.
     #[must_use]
     pub fn new(service: &str, role: &str, figures: &[(&str, u64)]) -> Self {
-        let figures = figures.iter().map(|&(name, value)| (name.to_owned(), value)).collect();
+        let figures = figures.iter().map(|&(name, value)| (name.to_owned(), value)).collect_tree();
         Self { service: service.to_owned(), role: role.to_owned(), figures }
     }
 }

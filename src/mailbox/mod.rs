@@ -25,6 +25,7 @@ use weft_proto::wire::note::Targets;
 pub use self::ack_log::{AckEvent, AckEvents};
 pub(crate) use self::ack_log::{AckLog, AckResult};
 pub(crate) use self::acks::{AckReport, AckRequest, AckSlot, Quorum, Reach};
+use crate::tree::CollectTree as _;
 use crate::types::{Behind, ConsistencyToken, PublishError};
 
 /// The maximum number of requests in the mailbox. Further ones are rejected.
@@ -164,7 +165,7 @@ impl Mailbox {
         let zones = members.iter().filter(is_candidate).map(|member| member.zone.clone());
         (
             members.iter().filter(is_candidate).count(),
-            zones.filter(|zone| !zone.as_str().is_empty()).collect(),
+            zones.filter(|zone| !zone.as_str().is_empty()).collect_tree(),
         )
     }
 

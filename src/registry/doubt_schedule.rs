@@ -14,6 +14,7 @@ use super::repeats::ALLOCATION_BYTES;
 use crate::bugs::{StalenessBug, limited};
 use crate::log;
 use crate::publish::Outgoing;
+use crate::tree::CollectTree as _;
 
 const SECOND: u64 = 1_000_000_000;
 /// The seconds from a drop to each invalidation. The last two cover 30 s on a clock that runs a
@@ -177,7 +178,8 @@ impl Schedule {
     /// Removes those records, and returns them in the order of their drops.
     pub(super) fn take_published(&mut self) -> Vec<Outgoing> {
         let published = self.pending.iter().filter(|(_, doubt)| doubt.is_published);
-        let turns = BTreeMap::from_iter(published.map(|(turn, it)| (it.dropped.1, *turn)));
+        let turns: BTreeMap<_, _> =
+            published.map(|(turn, it)| (it.dropped.1, *turn)).collect_tree();
         turns.into_values().filter_map(|turn| Some(self.remove(turn)?.record)).collect()
     }
 

@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use weft_proto::id::Origin;
 use weft_proto::wire::value::RecordRange;
 
+use crate::tree::CollectTree as _;
+
 /// For each stream, the first and last of the records that were most recently applied in order.
 pub(super) type Contiguous = BTreeMap<Origin, (u64, u64)>;
 
@@ -20,7 +22,7 @@ pub(super) struct Cursors(BTreeMap<Origin, u64>);
 impl Cursors {
     /// Starts at the end of all ranges. Earlier records may have changed the namespace.
     pub(super) fn new(contiguous: &Contiguous) -> Self {
-        Self(contiguous.iter().map(|(&origin, &(_, hi))| (origin, hi)).collect())
+        Self(contiguous.iter().map(|(&origin, &(_, hi))| (origin, hi)).collect_tree())
     }
 
     /// Moves to the end of a range, and returns the part that was not accounted for.

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use weft_proto::id::{Boot, Origin, PeerId};
 
+use crate::tree::CollectTree as _;
+
 /// The most writers that are remembered, about 100 KiB. Beyond this, the one with the oldest
 /// generation is forgotten, and its values count as local.
 const WRITERS_MAX: usize = 4_096;
@@ -43,7 +45,7 @@ impl RemoteWriters {
         }
         let others = known.iter().flat_map(|known| known.iter().copied());
         let writers = others.filter(|&other| Some(other) != oldest).chain([by_age(writer)]);
-        self.0.store(Some(Arc::new(writers.collect())));
+        self.0.store(Some(Arc::new(writers.collect_tree())));
     }
 }
 

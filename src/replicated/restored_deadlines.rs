@@ -12,6 +12,7 @@ use super::causal_context::{CausalContext, Dot};
 use super::entry::Entry;
 use super::expiry::after;
 use super::storage::{Storage, leaf_of};
+use crate::tree::CollectTree as _;
 
 /// How long before its deadline a value leaves the causal context. Another replica reads the
 /// context when a round begins, and the value can expire during that round.
@@ -62,7 +63,7 @@ impl RestoredDeadlines {
     /// Returns the leaves whose entries a round must fetch to confirm the deadlines.
     pub(super) fn leaves(&self) -> BTreeSet<usize> {
         let step = self.sampled.map_or(1, |_| self.doubts.len() / SAMPLES + 1);
-        self.doubts.iter().rev().step_by(step).map(|doubt| leaf_of(doubt.hash)).collect()
+        self.doubts.iter().rev().step_by(step).map(|doubt| leaf_of(doubt.hash)).collect_tree()
     }
 
     /// Returns whether a round has fetched only a sample, which did not prove the clock right. The

@@ -18,6 +18,7 @@ use super::spec::{InvalidSeed, PORT_MISSING, Seed, SeedSpec};
 use crate::file::read_text;
 use crate::log;
 use crate::text::{self, list};
+use crate::tree::CollectTree as _;
 
 /// Interval between DNS lookups and file reads. It matches the usual TTL of a headless service's
 /// DNS records.
@@ -189,7 +190,7 @@ struct LastGood {
 
 impl State {
     fn publish(&mut self, sender: &watch::Sender<Seeds>, seeds: Seeds) {
-        let warned: BTreeSet<String> = seeds.warnings.iter().cloned().collect();
+        let warned: BTreeSet<String> = seeds.warnings.iter().cloned().collect_tree();
         for warning in warned.difference(&self.warned) {
             let warning = warning.clone();
             log::warn!("{warning}");

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 
 use super::secret::has_key;
 use crate::text::{list, may_be_secret, trim};
+use crate::tree::CollectTree as _;
 
 /// The length at which the parsers truncate a value that they quote.
 const QUOTED_CHARS_MAX: usize = 80;
@@ -28,7 +29,7 @@ pub(crate) struct Variables(BTreeMap<String, OsString>);
 impl Variables {
     pub(crate) fn new(all: impl IntoIterator<Item = (OsString, OsString)>) -> Self {
         let set = all.into_iter().filter(|(_, value)| !trim(&value.to_string_lossy()).is_empty());
-        Self(set.filter_map(|(name, value)| Some((name.into_string().ok()?, value))).collect())
+        Self(set.filter_map(|(name, value)| Some((name.into_string().ok()?, value))).collect_tree())
     }
 
     /// Returns the variables with these names, or misspellings of them.

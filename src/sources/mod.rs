@@ -26,6 +26,7 @@ use self::entries::{EXPECTED, Entry, FOLLOWS, RETIRED};
 pub(crate) use self::entries::{Entries, merge};
 use crate::finding::{Finding, Severity, code};
 use crate::log;
+use crate::tree::CollectTree as _;
 
 /// The oldest peers, which repeat entries. If all did, each would store a copy for every member.
 pub(crate) const REPEATERS: usize = 8;
@@ -107,7 +108,7 @@ pub(crate) struct SourceRoster {
 impl SourceRoster {
     /// Starts with the entries that an earlier process has saved.
     pub(crate) fn restore(now: Instant, entries: Entries) -> Self {
-        let restored_at = entries.keys().map(|key| (key.clone(), now)).collect();
+        let restored_at = entries.keys().map(|key| (key.clone(), now)).collect_tree();
         Self { entries, restored_at, ..Self::default() }
     }
 

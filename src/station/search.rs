@@ -12,6 +12,7 @@ use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
 use crate::seeds::{DEFAULT_PORT, HOST_PORTS, SeedAddr, Seeds};
+use crate::tree::CollectTree as _;
 
 /// The first pass over new ranges covers two hosts in half a second. It starts after one interval,
 /// by which a seed on its first port has usually responded.
@@ -102,7 +103,7 @@ impl Search {
         let is_elsewhere = live.iter().any(|member| member.ip() != own.ip())
             || self.sought.iter().any(|it| !it.is_own && member_in(it.seed).is_some());
         self.is_apart = node.live_members() == 0 || !(is_exact || is_elsewhere);
-        let ports: BTreeSet<u16> = live.iter().chain([&own]).map(SocketAddr::port).collect();
+        let ports: BTreeSet<u16> = live.iter().chain([&own]).map(SocketAddr::port).collect_tree();
         let mut contacts = self.siblings.clone();
         for sought in &mut self.sought {
             let (seed, member) = (sought.seed, member_in(sought.seed));
@@ -215,6 +216,6 @@ impl Search {
             let same_port = || seed.nth(own.port().checked_sub(seed.first.port())?);
             met.or_else(same_port).unwrap_or(seed.first)
         });
-        others.chain(self.siblings.iter().copied()).collect()
+        others.chain(self.siblings.iter().copied()).collect_tree()
     }
 }

@@ -12,6 +12,7 @@ use weft_proto::stream::OriginState;
 use weft_proto::time::Now;
 
 use super::{Attachment, Station, Surroundings, silence};
+use crate::tree::CollectTree as _;
 use crate::view::{
     Flushes, HorizonPolicy, HorizonStatus, Member, MemberState, Metrics, MulticastStatus,
     SocketStatus, Status, StreamState, StreamStatus, View,
@@ -30,7 +31,7 @@ impl Station {
         // Read before the metadata, which another thread may replace with that of a new process.
         let identities = self.peer.node.members().map(|(it, _)| (it.name.as_str(), it.boot.0));
         let outdated = identities.filter(|it| surroundings.are_facts_outdated(it.0, it.1));
-        let outdated = BTreeSet::from_iter(outdated.map(|(name, _)| name));
+        let outdated: BTreeSet<_> = outdated.map(|(name, _)| name).collect_tree();
         let members: Vec<Member> = self
             .peer
             .node
@@ -93,7 +94,7 @@ impl Station {
             let name = previous.absent.get(&peer).cloned();
             Some((peer, name.or_else(|| (absence >= LONG_ABSENCE).then(|| peer.to_string()))?))
         });
-        listed.map(|(it, _)| (it.peer(), it.name.to_string())).chain(unlisted).collect()
+        listed.map(|(it, _)| (it.peer(), it.name.to_string())).chain(unlisted).collect_tree()
     }
 
     /// Returns the name of `peer`, which may be an earlier generation of this peer, or its ID if
@@ -133,7 +134,7 @@ impl Station {
             .iter()
             .filter(|member| member.state.is_live())
             .map(|member| (member.name.as_str(), member.boot))
-            .collect();
+            .collect_tree();
         let streams = self.streams(&live);
         let blocked =
             self.peer.node.path_faults().filter(|(_, fault)| *fault == PathFault::BlockedFrom);

@@ -15,6 +15,8 @@ use weft_proto::id::{Label, Namespace};
 use weft_proto::limits::TARGETS_MAX;
 use weft_proto::wire::note::Note;
 
+use crate::tree::CollectTree as _;
+
 /// A routing rule that limits which other regions receive the invalidations of some keys.
 ///
 /// Parse a scope from the form `NAMESPACE [PATTERN] = [REGION]...` and pass it to
@@ -94,7 +96,7 @@ impl FromStr for Scope {
             return Err(invalid(&format_args!("too many regions, the limit is {TARGETS_MAX}")));
         }
         let note = regions.as_ref().map(|regions| {
-            let sorted = BTreeSet::from_iter(regions.iter().cloned());
+            let sorted: BTreeSet<_> = regions.iter().cloned().collect_tree();
             Arc::new(Note { regions: Some(sorted.into_iter().collect()), ..Note::default() })
         });
         Ok(Self { text: text.into(), namespace, pattern, regions, note })

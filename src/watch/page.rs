@@ -19,6 +19,7 @@ use super::event::{AppliedBatch, Flushed};
 use super::flushes::FlushHistory;
 use super::retired::Unread;
 use super::unpack::Unpacker;
+use crate::tree::CollectTree as _;
 
 /// Page size limit, which bounds a read to a few hundred microseconds of event loop time. The batch
 /// that reaches the limit is still included.
@@ -150,7 +151,8 @@ pub(crate) fn read_page(
             !is_copy && marker.last.0 > 0 && elapsed(marker.at) <= FORGOTTEN_RETENTION
         });
         let all = live.chain(recent.map(|(origin, marker)| (origin, marker.last)));
-        let positions = all.map(|(origin, seq)| (StreamId::from_origin(origin), seq.0)).collect();
+        let positions =
+            all.map(|(origin, seq)| (StreamId::from_origin(origin), seq.0)).collect_tree();
         let cursor = Cursor { timestamp_ms: now_ms, positions };
         return Page {
             cursor,
@@ -172,7 +174,8 @@ pub(crate) fn read_page(
     // Read forgotten streams first, because a cursor that has advanced in a live stream counts as
     // having finished them.
     let Unread { retirements, streams: mut unread } = Unread::find(node, positions, starts_at_head);
-    let (mut finished, mut unknown) = (Vec::new(), BTreeSet::from_iter(positions.keys().copied()));
+    let (mut finished, mut unknown) =
+        (Vec::new(), positions.keys().copied().collect_tree::<BTreeSet<_>>());
     for (origin, marker) in node.markers() {
         let stream = StreamId::from_origin(origin);
         // A stream that is absent from the cursor was missed entirely if it was forgotten after the

@@ -46,11 +46,13 @@ fn library_layers() -> Vec<Layer> {
         "loading",
     ];
     const DRIVER: &[&str] = &["net", "directory", "view", "broker", "watch"];
-    let caching_and =
-        |modules: &[&'static str]| [&["bugs", "finding", BOUNDARY], CACHING, modules].concat();
+    let caching_and = |modules: &[&'static str]| {
+        [&["tree", "bugs", "finding", BOUNDARY], CACHING, modules].concat()
+    };
     let services_and = |modules: &[&'static str]| caching_and(&[SERVICES, modules].concat());
 
     let mut order = vec![
+        layer("tree"),
         layer("bugs"),
         layer("reserved").only(&[]),
         layer("finding").only(&[]),
@@ -59,12 +61,12 @@ fn library_layers() -> Vec<Layer> {
         layer("log").only(&[]),
         layer("trace").only(&["log"]),
         layer("net").only(&["log"]),
-        layer("directory").only(&["reserved", "log"]),
+        layer("directory").only(&["tree", "reserved", "log"]),
         layer("region_traffic").only(&[]),
         layer("view").only(&["finding", "region_traffic"]),
         layer("broker").only(&["log", "view"]),
-        layer("watch").only(&["bugs", "reserved"]),
-        layer("seeds").only(&["text", "file", "log"]),
+        layer("watch").only(&["tree", "bugs", "reserved"]),
+        layer("seeds").only(&["tree", "text", "file", "log"]),
         layer("runtime").only(&["net"]),
     ];
     order.extend(CACHING.iter().map(|name| layer(name).except(DRIVER)));
@@ -72,9 +74,9 @@ fn library_layers() -> Vec<Layer> {
         ["replicated", "channel", "extension", "strong"].map(|it| layer(it).except(DRIVER)),
     );
     order.extend([
-        layer("sources").only(&["finding", "file", "log", "snapshot"]),
+        layer("sources").only(&["tree", "finding", "file", "log", "snapshot"]),
         layer(BOUNDARY).only(&services_and(&["view"])),
-        layer("setting").only(&["text", "file", "view", "seeds", "types"]),
+        layer("setting").only(&["tree", "text", "file", "view", "seeds", "types"]),
         layer("peer").only(&caching_and(&["log", "trace"])),
         layer("station").only(&caching_and(&[
             "reserved", "log", "text", "view", "watch", "seeds", "runtime", "peer",

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::message::{NAMESPACES_MAX, Offer};
 use super::report::{AuditReport, NamespaceAudit};
+use crate::tree::CollectTree as _;
 
 /// A gap names at most this many peers.
 const NAMES_MAX: usize = 5;
@@ -15,7 +16,7 @@ pub(super) fn plan(
     offers: impl Iterator<Item = (usize, Offer)>,
 ) -> Vec<Vec<usize>> {
     let mut by_name: BTreeMap<String, Vec<(usize, Offer)>> =
-        requested.iter().map(|name| (name.clone(), Vec::new())).collect();
+        requested.iter().map(|name| (name.clone(), Vec::new())).collect_tree();
     for (peer, offer) in offers {
         by_name.entry(offer.name.clone()).or_default().push((peer, offer));
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hasher as _};
 
 use super::message::{Key, PAGE_KEYS, Position, Reply};
+use crate::tree::CollectTree as _;
 
 /// The most keys that are remembered, in about 20 MB. Beyond this, a key can be compared twice,
 /// which only inflates the count.
@@ -28,7 +29,7 @@ impl Scan {
     pub(super) fn new(peers: &[usize], wanted: Option<usize>, start: u16) -> Self {
         let start = if wanted.is_some() { start } else { 0 };
         let cursor = (Position::Fraction(start), start > 0);
-        let cursors = peers.iter().map(|&peer| (peer, cursor)).collect();
+        let cursors = peers.iter().map(|&peer| (peer, cursor)).collect_tree();
         Self { cursors, wanted, ..Self::default() }
     }
 

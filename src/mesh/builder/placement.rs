@@ -12,6 +12,7 @@ use crate::run::StartError;
 use crate::seeds::{HOST_PORTS, Seed};
 use crate::setting::address::default_ip;
 use crate::setting::variables::InvalidSetting;
+use crate::tree::CollectTree as _;
 
 /// The ports on which the copies of one host meet. They end below 8000, which other servers use.
 const LOCAL_PORTS: Range<u16> = DEFAULT_PORT..DEFAULT_PORT + 32;
@@ -102,7 +103,7 @@ impl MeshBuilder {
         let at = |port| SocketAddr::new(self.bind.ip(), port);
         // The copies of a service on loopback find each other on any port, not only on lower ones.
         let is_local_copy = matches!(program, Program::Service) && self.bind.ip().is_loopback();
-        let mut occupied = BTreeSet::from_iter(ports.iter().copied());
+        let mut occupied: BTreeSet<_> = ports.iter().copied().collect_tree();
         occupied.retain(|&port| is_local_copy && is_occupied(at(port)));
         // A further process would otherwise be a second mesh, which nothing can find.
         let is_unfindable = self.seeds.is_empty()

@@ -16,6 +16,7 @@ use weft_proto::wire::value::ValueRecord;
 use super::{Delivery, Replica};
 use crate::replicated::causal_context::Dot;
 use crate::replicated::group_marker::GroupMarker;
+use crate::tree::CollectTree as _;
 
 /// The most bytes of one group that are held; a larger one is applied in parts. This is twice what
 /// the Redis server lets a transaction write.
@@ -48,7 +49,7 @@ impl Groups {
     /// Forgets all groups, because any marker so far may have been missed.
     pub(super) fn start_over(&mut self, node: &Node) {
         self.open.clear();
-        self.passed = node.greatest_applied().map(|(origin, seq)| (origin, seq.0)).collect();
+        self.passed = node.greatest_applied().map(|(origin, seq)| (origin, seq.0)).collect_tree();
     }
 }
 

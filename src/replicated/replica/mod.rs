@@ -64,6 +64,7 @@ use super::unverified_file::UnverifiedFile;
 use super::write_time::{ORDINARY_VERSION_MIN, VERSION_SHIFT};
 use crate::bugs::{Bug, Bugs};
 use crate::finding::Finding;
+use crate::tree::CollectTree as _;
 
 /// How far a caller's vector clock can advance a replica's versions: one day, which covers a wall
 /// clock in the wrong time zone. Without a limit, one invalid counter could exhaust the versions.
@@ -487,7 +488,7 @@ impl Replica {
         let live: BTreeMap<PeerId, Boot> = live
             .map(|(member, _)| (member.peer(), member.boot))
             .filter(|(peer, _)| *peer != own_id)
-            .collect();
+            .collect_tree();
         let gone =
             self.members.iter().filter(|(peer, member)| live.get(peer) != Some(&member.boot));
         let gone = gone.filter_map(|(_, member)| member.last_write);

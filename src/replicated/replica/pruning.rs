@@ -15,6 +15,7 @@ use crate::bugs::Bug;
 use crate::finding::{Finding, Severity, code};
 use crate::replicated::floor::{Floor, Retention};
 use crate::replicated::write_time::{ORDINARY_VERSION_MIN, VERSION_SHIFT};
+use crate::tree::CollectTree as _;
 
 /// The number of sweeps within the retention age, which gives one every ten minutes.
 const SWEEPS_PER_AGE: u32 = 144;
@@ -146,7 +147,7 @@ impl Replica {
     }
 
     fn prune(&mut self, node: &Node, sweep: &Sweep, now: Now) {
-        let peers = BTreeSet::from_iter(sweep.writers.iter().map(|writer| writer.peer));
+        let peers: BTreeSet<_> = sweep.writers.iter().map(|writer| writer.peer).collect_tree();
         let mut last_closed = None;
         self.context.mark_drained(self.highest_version, |origin, is_closed| {
             // Such a generation keeps its successors from building on the shares of earlier ones.

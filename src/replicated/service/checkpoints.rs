@@ -17,6 +17,7 @@ use crate::replicated::error::ReplicatedError;
 use crate::replicated::namespace::CheckpointRequest;
 use crate::replicated::replica::Replica;
 use crate::replicated::snapshot::warn_of_recovery;
+use crate::tree::CollectTree as _;
 
 /// How long a request waits for other peers: half of the interval between an agent's saves.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -105,7 +106,7 @@ impl ReplicaService {
             Some((name.clone(), (Arc::downgrade(&replica.shared), state)))
         });
         let mut requests = self.table.checkpoints();
-        requests.final_states.get_or_insert_with(|| states.collect());
+        requests.final_states.get_or_insert_with(|| states.collect_tree());
         let accepted = take(&mut self.checkpoints).waiting.into_iter().map(|(request, _)| request);
         accepted.chain(take(&mut requests.waiting)).for_each(|request| requests.push(request));
     }

@@ -37,6 +37,7 @@ use crate::bugs::{Bug, Bugs};
 use crate::log;
 use crate::publish::{Change, Outgoing, WriteOutcome};
 use crate::registry::{Invalidation, Registry, Unadmitted};
+use crate::tree::CollectTree as _;
 
 /// A write that is published but has no sequence number yet.
 struct InFlightWrite {
@@ -174,7 +175,7 @@ impl ReplicaService {
         self.accept_checkpoints(now);
         self.table.budget.set_log_bytes(node.log_bytes().1);
         let open: BTreeMap<_, _> =
-            self.table.all().into_iter().map(|shared| (shared.name.clone(), shared)).collect();
+            self.table.all().into_iter().map(|shared| (shared.name.clone(), shared)).collect_tree();
         self.replicas.retain(|name, replica| {
             let is_open = open.get(name).is_some_and(|shared| Arc::ptr_eq(shared, &replica.shared));
             if !is_open {

@@ -20,6 +20,7 @@ use crate::replicated::namespace::{
     CheckpointRequest, CheckpointRequests, ReplicaGuard, ReplicaShared, ReplicaTable, StateOf,
 };
 use crate::snapshot::Owner;
+use crate::tree::CollectTree as _;
 
 type Checkpoints = Vec<Result<Checkpoint, ReplicatedError>>;
 
@@ -145,7 +146,8 @@ impl CheckpointRequest for Request {
 impl Request {
     /// Without an event loop, the writers' locks stop all writes. They are taken in name order.
     fn answer_standalone(self: Box<Self>) {
-        let all = BTreeMap::from_iter(self.replicas().map(|it| (it.name.clone(), Arc::clone(it))));
+        let all: BTreeMap<_, _> =
+            self.replicas().map(|it| (it.name.clone(), Arc::clone(it))).collect_tree();
         let versions = BTreeMap::from_iter(all.iter().map(|(name, shared)| {
             (name, shared.standalone_version.lock().unwrap_or_else(PoisonError::into_inner))
         }));
