@@ -74,7 +74,7 @@ impl Mesh {
     /// A peer refuses until [`min_members`](crate::MeshBuilder::min_members) have been live, and
     /// while it has never met another peer but has evidence of peers that do not admit it, such as
     /// a seed with another key. Opening a namespace then waits, and calls on one that is already
-    /// open fail with [`ReplicatedError::Unavailable`](crate::ReplicatedError::Unavailable).
+    /// open fail with [`ReplicatedError::Unavailable`].
     #[must_use]
     pub fn replica_refusal(&self) -> Option<String> {
         self.parts().0.reports.refusal.load().as_deref().map(ToString::to_string)
