@@ -305,7 +305,7 @@ impl Services {
         self.replicas.publish_batch(node, now)
     }
 
-    /// Continues large writes. `on_fragment` is told whether each fragment is its write's last.
+    /// Continues large writes. Calls `on_fragment` per fragment, with `true` for a write's last.
     #[inline]
     pub(crate) fn publish_fragments(
         &mut self,
