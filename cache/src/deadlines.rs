@@ -7,11 +7,11 @@
 use crate::clock::Tick;
 use crate::sync::INTERLEAVED;
 
-/// Buckets that share a deadline: about 30 entries. If a million entries expire evenly over an
+/// Chains that share a deadline: up to 30 entries. If a million entries expire evenly over an
 /// hour, a sweep then visits one in 25 of them.
 pub(crate) const GROUP_BUCKETS: usize = if INTERLEAVED { 1 } else { 8 };
 
-/// The earliest expiry in each group of one shard's buckets.
+/// The earliest expiry in each group of one shard's bucket chains.
 pub(crate) struct Deadlines {
     /// The complement of each tick, so that zeroed memory means [`Tick::NEVER`]. Empty until an
     /// entry has an expiry.
@@ -23,7 +23,7 @@ impl Deadlines {
         Self { complements: Vec::new() }
     }
 
-    /// Records that `bucket`, of `buckets` in the shard, must be swept from `deadline` on.
+    /// Records that the chain of `bucket`, of `buckets` primary ones, is due from `deadline` on.
     #[inline]
     pub(crate) fn lower(&mut self, bucket: usize, buckets: usize, deadline: Tick) {
         if deadline == Tick::NEVER {
@@ -51,7 +51,7 @@ impl Deadlines {
         self.complements.get(group).is_some_and(|&it| it != 0 && Tick(!it) <= now)
     }
 
-    /// Returns `true` if no entry has ever had an expiry.
+    /// Returns `true` if no entry has had an expiry since the shard was last resized.
     pub(crate) const fn is_unused(&self) -> bool {
         self.complements.is_empty()
     }

@@ -10,10 +10,11 @@ use std::num::NonZeroU32;
 use std::ptr::{self, NonNull};
 
 use crate::sync::Guard;
-use crate::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
+use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::atomic::{AtomicPtr, AtomicU32};
 
 use super::node::{Node, NodeRef, OwnedNode};
+use super::prefetch::prefetch;
 use super::retired::Retired;
 
 /// Slots per bucket. Together with the marks and links, they fill a 64-byte cache line.
@@ -130,7 +131,7 @@ impl<V> Bucket<V> {
         fingerprint: Fingerprint,
         _guard: &'g Guard,
     ) -> Option<(usize, NodeRef<'g, V>)> {
-        // Pairs with the Release half of the swap in `set`, so the node is fully initialised.
+        // Pairs with the Release store in `replace`, so the node is fully initialised.
         let load = |slot: usize| self.slots[slot].load(Acquire);
         let is_match = |word| Fingerprint::of(word) == fingerprint;
         let mut word = load(0);
@@ -186,25 +187,43 @@ impl<V> Bucket<V> {
         assert!(fits, "addresses of more than 48 bits are not supported");
         let word =
             node.map_addr(|addr| (addr | slot) << FINGERPRINT_BITS | usize::from(fingerprint.0));
-        // Release publishes the new node. Acquire makes the old node, which another thread may have
-        // written, visible.
-        Self::retired(self.slots[slot].swap(word, AcqRel))
+        self.replace(slot, word)
+    }
+
+    /// Links the entry of another array's slot, in an array that is not published yet.
+    pub(super) fn copy(&self, slot: usize, from: &Self, from_slot: usize) {
+        let renumber = |addr| addr & !(SLOT_MASK << FINGERPRINT_BITS) | slot << FINGERPRINT_BITS;
+        self.slots[slot].store(from.slots[from_slot].load(Relaxed).map_addr(renumber), Relaxed);
+        self.set_mark(slot, from.mark(from_slot));
+        self.set_main(slot, from.is_main(from_slot));
+    }
+
+    /// Prefetches the start of each node, which has its hash.
+    pub(super) fn prefetch_hashes(&self) {
+        let nodes = self.slots.iter().filter_map(|slot| node_of(slot.load(Relaxed)));
+        nodes.for_each(|node| prefetch(node.as_ptr()));
     }
 
     /// Unlinks and returns the slot's node.
     pub(crate) fn take(&self, slot: usize) -> Option<Retired<V>> {
-        Self::retired(self.slots[slot].swap(ptr::null_mut(), AcqRel))
+        self.replace(slot, ptr::null_mut())
     }
 
-    fn retired(word: *mut Node<V>) -> Option<Retired<V>> {
-        let node = node_of(word)?;
-        // SAFETY: The swap unlinked the node from its slot, the only place where it was shared, so
-        // this thread is its sole owner. Readers that found it earlier hold guards.
+    /// Writes a slot. The shard's lock excludes other writers and makes their nodes visible, so
+    /// this needs no atomic swap.
+    #[inline]
+    fn replace(&self, slot: usize, word: *mut Node<V>) -> Option<Retired<V>> {
+        let old = self.slots[slot].load(Relaxed);
+        // Pairs with the Acquire loads of readers, which then see the new node initialised.
+        self.slots[slot].store(word, Release);
+        let node = node_of(old)?;
+        // SAFETY: The store unlinked the node from the only place where new readers could find it,
+        // so this thread is its sole owner. Earlier readers hold guards.
         Some(unsafe { Retired::new(node) })
     }
 
     /// Frees all nodes in the bucket. Must be called only when the table is being dropped.
-    pub(crate) fn free(&mut self) {
+    pub(super) fn free(&mut self) {
         for slot in 0..SLOTS {
             // Check first, to avoid writing to pages that were never used.
             if self.is_free(slot) {
@@ -258,7 +277,7 @@ impl<V> Bucket<V> {
     }
 
     /// Permanently links an overflow bucket. `next` must not be 0.
-    pub(crate) fn set_next(&self, next: usize) {
+    pub(super) fn set_next(&self, next: usize) {
         debug_assert!(next > 0 && next < BUCKETS_MAX);
         let flags = self.links.load(Relaxed) & ((1 << NEXT_SHIFT) - 1);
         // `next` is below `BUCKETS_MAX`, so the cast is lossless.

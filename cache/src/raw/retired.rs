@@ -46,7 +46,7 @@ unsafe impl<V: Send> Send for Retired<V> {}
 impl<V> Retired<V> {
     /// # Safety
     /// The pointer must come from `OwnedNode::into_raw`, and the caller must have unlinked it from
-    /// the only place where it was shared.
+    /// the only place where new readers could find it.
     pub(super) unsafe fn new(node: NonNull<Node<V>>) -> Self {
         Self(node)
     }

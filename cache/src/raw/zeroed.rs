@@ -18,6 +18,12 @@ use crate::sync::atomic::AtomicU64;
 /// hundreds of caches per second and clear their tables faster than they can map them.
 const MAPPED_MIN: usize = if cfg!(campaign) { 1 << 20 } else { 64 << 10 };
 
+#[cfg(test)]
+std::thread_local! {
+    /// Makes this thread's allocations fail.
+    pub(crate) static IS_REFUSED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
 /// A type for which all-zero bytes are a valid value.
 ///
 /// # Safety
@@ -43,8 +49,8 @@ unsafe impl Zeroable for u32 {
     }
 }
 
-// SAFETY: A zeroed bucket has null pointers, no marks and no links. A table empties its buckets
-// before it is dropped.
+// SAFETY: A zeroed bucket has null pointers, no marks and no links. A bucket does not own
+// its nodes.
 unsafe impl<V> Zeroable for Bucket<V> {
     fn zero() -> Self {
         Self::new()
@@ -65,7 +71,6 @@ pub(crate) struct Zeroed<T> {
 }
 
 enum Memory {
-    None,
     Allocated(Layout),
     Mapped(#[expect(dead_code, reason = "held only so that it is unmapped on drop")] MmapMut),
 }
@@ -77,6 +82,10 @@ impl<T: Zeroable> Zeroed<T> {
         let layout = Layout::array::<T>(count).map_err(|_| NoMemory { bytes: usize::MAX })?;
         let bytes = layout.size();
         let error = NoMemory { bytes };
+        #[cfg(test)]
+        if IS_REFUSED.get() {
+            return Err(error);
+        }
         let (base, memory) = if bytes < MAPPED_MIN || cfg!(miri) {
             assert!(bytes > 0, "invariant: tables are not empty");
             // SAFETY: The layout is not zero-sized, as asserted above.
@@ -102,14 +111,6 @@ impl<T: Zeroable> Zeroed<T> {
             }
         }
         Ok(Self { items: NonNull::slice_from_raw_parts(base, count), memory })
-    }
-}
-
-/// An empty slice.
-impl<T> Default for Zeroed<T> {
-    fn default() -> Self {
-        let items = NonNull::slice_from_raw_parts(NonNull::dangling(), 0);
-        Self { items, memory: Memory::None }
     }
 }
 
@@ -143,7 +144,7 @@ impl<T> Drop for Zeroed<T> {
                 alloc::dealloc(self.items.cast::<u8>().as_ptr(), *layout);
             },
             // A mapping is unmapped when its field is dropped.
-            Memory::None | Memory::Mapped(_) => {}
+            Memory::Mapped(_) => {}
         }
     }
 }

@@ -11,8 +11,10 @@
 //! which makes the policy follow recency when the working set drifts.
 //!
 //! The queue identifies slots by their contents and skips those that have changed, so removing an
-//! entry does not touch the queue. `weight` extends the policy to stores that are limited by weight.
+//! entry does not touch the queue. `weight` extends the policy to stores that are limited by weight,
+//! and `resize` fits the bucket array to the entries.
 
+mod resize;
 mod weight;
 
 use std::collections::VecDeque;
@@ -23,7 +25,8 @@ use super::deadlines::{Deadlines, GROUP_BUCKETS};
 use super::ghost::Ghost;
 use super::lease::is_leased;
 use super::raw::{
-    Bucket, Fingerprint, Garbage, NodeRef, OwnedNode, RetiredNodes, SLOTS, Word, prefetch_for_write,
+    Bucket, Buckets, Fingerprint, Garbage, Location, NodeRef, OwnedNode, RetiredNodes, SHARDS_MAX,
+    SLOTS, Word, prefetch_for_write,
 };
 use super::removal::RemovalCause;
 use crate::sync::{Guard, INTERLEAVED};
@@ -31,26 +34,14 @@ use weight::Shared;
 
 pub(super) use weight::{Search, Weight};
 
-/// Number of shards in a large store. Several times the number of concurrent writers, to keep
-/// contention low.
-pub(super) const SHARDS_MAX: usize = if INTERLEAVED { 2 } else { 64 };
 /// Minimum capacity of a shard. Hashes are not spread perfectly evenly, so smaller shards cause
 /// more evictions before the store is full (a few percent at 1,000 entries per shard).
 const SHARD_ENTRIES_MIN: usize = if INTERLEAVED { 2 } else { 1_024 };
 /// The probationary queue holds `1 / PROBATION_DIVISOR` of the capacity.
 const PROBATION_DIVISOR: usize = 20;
-/// Target number of entries per primary bucket. At this load, one bucket in twenty overflows its
-/// cache line and is linked to an overflow bucket.
+/// Number of entries per primary bucket in a full shard. At this load, one bucket in twenty
+/// overflows its cache line and is linked to an overflow bucket.
 pub(super) const ENTRIES_PER_BUCKET: usize = 4;
-/// Primary buckets per overflow bucket. Provides somewhat more overflow buckets than evenly
-/// distributed hashes need.
-pub(super) const OVERFLOW_DIVISOR: usize = 8;
-/// Additional overflow buckets, for small shards.
-pub(super) const OVERFLOW_MIN: usize = 4;
-/// Maximum length of a bucket chain. With random hashes, one chain in a billion needs more than
-/// three buckets. The limit keeps deliberately colliding keys from slowing down every lookup in the
-/// chain.
-pub(super) const CHAIN_MAX: usize = 3;
 /// Hits that a probationary entry needs to be promoted.
 const PROMOTION_HITS_MIN: u32 = 2;
 /// Maximum number of buckets that the CLOCK hand visits for one eviction. If all their entries were
@@ -90,13 +81,6 @@ pub(super) struct Counts {
     pub(super) capacity_misses: u64,
 }
 
-/// The position of an entry: a bucket index within the shard, and a slot.
-#[derive(Clone, Copy)]
-struct Position {
-    bucket: usize,
-    slot: usize,
-}
-
 /// An element of the probationary queue.
 struct Probationer {
     word: Word,
@@ -107,10 +91,18 @@ struct Probationer {
     time_and_slot: u32,
 }
 
+impl Probationer {
+    /// Returns the entry's bucket and slot, if it is still in the table and on probation.
+    #[inline]
+    fn slot<'g, V>(&self, buckets: &'g [Bucket<V>]) -> Option<(&'g Bucket<V>, usize)> {
+        let (bucket, slot) = (&buckets[self.bucket as usize], (self.time_and_slot % TICK) as usize);
+        (bucket.word(slot) == self.word && !bucket.is_main(slot)).then_some((bucket, slot))
+    }
+}
+
 /// The state outside the shard's lock that a writer needs.
 pub(super) struct WriteContext<'a, V> {
-    /// The shard's primary buckets, followed by its overflow buckets.
-    pub(super) buckets: &'a [Bucket<V>],
+    pub(super) buckets: Buckets<'a, V>,
     pub(super) garbage: &'a Garbage<V>,
     pub(super) guard: &'a Guard,
     /// Whether entries have weights. If not, an entry can be removed without reading its node.
@@ -144,12 +136,10 @@ pub(super) struct Shard<V> {
     ghost_hit_rate: u32,
     /// The same for the ghost hits that a probationary queue of twice the length would have avoided.
     near_miss_rate: u32,
-    hand: Position,
+    hand: Location,
     /// Whether `skip_referenced` aged the last entry that it skipped.
     aged_last: bool,
     capacity: usize,
-    /// Number of primary buckets, which precede the overflow buckets.
-    primary: usize,
     /// Number of overflow buckets in use.
     overflow: usize,
     weight: u64,
@@ -165,18 +155,6 @@ pub(super) fn shards_for(capacity: usize) -> usize {
     1 << (capacity / SHARD_ENTRIES_MIN).clamp(1, SHARDS_MAX).ilog2()
 }
 
-/// Returns the number of primary buckets and the total number of buckets for a shard's capacity.
-pub(super) fn buckets_for(capacity: usize) -> (usize, usize) {
-    let primary = capacity.div_ceil(ENTRIES_PER_BUCKET).max(1);
-    (primary, primary + primary / OVERFLOW_DIVISOR + OVERFLOW_MIN)
-}
-
-impl<V> Shard<V> {
-    pub(super) const fn is_empty(&self) -> bool {
-        self.live == 0
-    }
-}
-
 impl<V: Send + Sync + 'static> Shard<V> {
     /// Creates a shard for at most `capacity` entries. `capacity` must be at least 1.
     pub(super) fn new(capacity: usize) -> Self {
@@ -190,12 +168,11 @@ impl<V: Send + Sync + 'static> Shard<V> {
             ghost: Ghost::new(capacity),
             ghost_hit_rate: 0,
             near_miss_rate: 0,
-            hand: Position { bucket: 0, slot: 0 },
+            hand: Location { bucket: 0, slot: 0 },
             aged_last: false,
             live: 0,
             main_len: 0,
             capacity,
-            primary: buckets_for(capacity).0,
             overflow: 0,
             weight: 0,
             is_overweight: false,
@@ -211,35 +188,36 @@ impl<V: Send + Sync + 'static> Shard<V> {
     }
 
     /// Inserts a node, replacing any entry with the same key, and evicts if the shard is full.
-    /// `home` is the index of the hash's primary bucket.
-    pub(super) fn put(&mut self, context: &WriteContext<'_, V>, home: usize, node: OwnedNode<V>) {
+    pub(super) fn put(&mut self, context: &WriteContext<'_, V>, node: OwnedNode<V>) {
         let new = node.as_ref();
         let (hash, deadline) = (new.hash(), sweep_deadline(new));
         self.retired.prefetch();
-        let existing = self.find(context, home, hash, new.key());
+        let size = context.buckets.size();
+        let (home, existing) =
+            (size.home(hash), find(&context.buckets, hash, new.key(), context.guard));
         let old_weight = existing.map_or(0, |(_, old)| u64::from(old.weight()));
         self.weight += u64::from(new.weight());
-        let (position, is_main) = match existing {
-            Some((position, _)) => {
+        let (location, is_main) = match existing {
+            Some((location, _)) => {
                 self.weight -= old_weight;
-                let bucket = &context.buckets[position.bucket];
-                bucket.record_hit(position.slot);
-                (position, bucket.is_main(position.slot))
+                let bucket = &context.buckets[location.bucket];
+                bucket.record_hit(location.slot);
+                (location, bucket.is_main(location.slot))
             }
             None => {
                 self.prefetch_eviction(context, hash);
-                let position = self.allocate_slot(context, home);
+                let location = self.allocate_slot(context, home);
                 self.live += 1;
                 let is_main = self.has_spare_capacity() || self.should_readmit(context, hash);
-                context.buckets[position.bucket].set_mark(position.slot, 0);
-                context.buckets[position.bucket].set_main(position.slot, is_main);
+                context.buckets[location.bucket].set_mark(location.slot, 0);
+                context.buckets[location.bucket].set_main(location.slot, is_main);
                 self.main_len += usize::from(is_main);
-                (position, is_main)
+                (location, is_main)
             }
         };
-        self.deadlines.lower(position.bucket, context.buckets.len(), deadline);
-        let bucket = &context.buckets[position.bucket];
-        if let Some(old) = bucket.set(position.slot, Fingerprint::from_hash(hash), node) {
+        self.deadlines.lower(home, size.primary(), deadline);
+        let bucket = &context.buckets[location.bucket];
+        if let Some(old) = bucket.set(location.slot, Fingerprint::from_hash(hash), node) {
             let old = (old, RemovalCause::Replaced);
             self.retired.push(old, old_weight, context.guard, context.garbage);
         }
@@ -247,10 +225,10 @@ impl<V: Send + Sync + 'static> Shard<V> {
             // A replaced probationary entry is queued again. Its old queue element no longer
             // matches the slot and is skipped.
             self.probation.push_back(Probationer {
-                word: bucket.word(position.slot),
+                word: bucket.word(location.slot),
                 hash,
-                bucket: position.bucket as u32,
-                time_and_slot: self.queue_clock | position.slot as u32,
+                bucket: location.bucket as u32,
+                time_and_slot: self.queue_clock | location.slot as u32,
             });
             self.queue_clock = self.queue_clock.wrapping_add(TICK);
         }
@@ -278,9 +256,9 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// thousands also removes an unrelated entry. Reading the full hash would cost more than the
     /// resulting misses.
     #[inline]
-    pub(super) fn remove(&mut self, context: &WriteContext<'_, V>, home: usize, hash: u64) {
+    pub(super) fn remove(&mut self, context: &WriteContext<'_, V>, hash: u64) {
         let fingerprint = Fingerprint::from_hash(hash);
-        for bucket in chain(context.buckets, home) {
+        for bucket in context.buckets.chain(context.buckets.home(hash)) {
             for slot in bucket.matching(fingerprint) {
                 let is_other = context.is_exact
                     && bucket.node(slot, context.guard).is_some_and(|node| node.hash() != hash);
@@ -296,19 +274,18 @@ impl<V: Send + Sync + 'static> Shard<V> {
     pub(super) fn for_each<'g>(
         &self,
         context: &WriteContext<'g, V>,
-        home: usize,
         hash: u64,
         mut visit: impl FnMut(NodeRef<'g, V>),
     ) {
         let fingerprint = Fingerprint::from_hash(hash);
-        for bucket in chain(context.buckets, home) {
+        for bucket in context.buckets.chain(context.buckets.home(hash)) {
             let candidates = (0..SLOTS)
                 .filter_map(|slot| bucket.node_matching(slot, fingerprint, context.guard));
             candidates.filter(|node| node.hash() == hash).for_each(&mut visit);
         }
     }
 
-    /// Removes the entries of one group of buckets for which `removal_cause` returns a cause.
+    /// Removes the entries of one group of chains for which `removal_cause` returns a cause.
     pub(super) fn sweep(
         &mut self,
         context: &WriteContext<'_, V>,
@@ -316,7 +293,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         removal_cause: impl Fn(NodeRef<'_, V>) -> Option<RemovalCause>,
     ) {
         let (first, mut earliest) = (group * GROUP_BUCKETS, Tick::NEVER);
-        for bucket in context.buckets[first..].iter().take(GROUP_BUCKETS) {
+        for bucket in context.buckets.chains(first, GROUP_BUCKETS) {
             for slot in 0..SLOTS {
                 let Some(node) = bucket.node(slot, context.guard) else { continue };
                 if let Some(cause) = removal_cause(node) {
@@ -328,7 +305,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
             }
         }
         self.deadlines.clear(group);
-        self.deadlines.lower(first, context.buckets.len(), earliest);
+        self.deadlines.lower(first, context.buckets.size().primary(), earliest);
     }
 
     /// Evicts one entry, if there is one.
@@ -356,72 +333,29 @@ impl<V: Send + Sync + 'static> Shard<V> {
     pub(super) fn get<'g>(
         &self,
         context: &WriteContext<'g, V>,
-        home: usize,
         hash: u64,
         key: &[u8],
     ) -> Option<NodeRef<'g, V>> {
-        self.find(context, home, hash, key).map(|(_, node)| node)
+        find(&context.buckets, hash, key, context.guard).map(|(_, node)| node)
     }
 
-    #[inline(always)]
-    fn find<'g>(
-        &self,
-        context: &WriteContext<'g, V>,
-        home: usize,
-        hash: u64,
-        key: &[u8],
-    ) -> Option<(Position, NodeRef<'g, V>)> {
-        let fingerprint = Fingerprint::from_hash(hash);
-        let mut bucket = home;
-        loop {
-            for slot in context.buckets[bucket].matching(fingerprint) {
-                if let Some(node) =
-                    context.buckets[bucket].node_matching(slot, fingerprint, context.guard)
-                    && node.hash() == hash
-                    && node.key() == key
-                {
-                    return Some((Position { bucket, slot }, node));
-                }
-            }
-            bucket = context.buckets[bucket].next()?;
-        }
-    }
-
-    /// Returns a free slot in the chain that starts at `home`.
-    ///
-    /// If the chain is full, links an overflow bucket. If that is not possible, evicts the chain's
-    /// least frequently hit entry.
+    /// Returns a free slot in the chain that starts at `home`. If the chain is full and cannot be
+    /// extended, evicts its least frequently hit entry.
     #[inline]
-    fn allocate_slot(&mut self, context: &WriteContext<'_, V>, home: usize) -> Position {
-        match context.buckets[home].free_slots().next() {
-            Some(slot) => Position { bucket: home, slot },
-            None => self.allocate_overflow_slot(context, home),
-        }
+    fn allocate_slot(&mut self, context: &WriteContext<'_, V>, home: usize) -> Location {
+        let free = context.buckets.free_slot(home, &mut self.overflow);
+        free.unwrap_or_else(|| self.evict_from_chain(context, home))
     }
 
-    /// Continues [`allocate_slot`](Self::allocate_slot) if the primary bucket is full.
     #[cold]
-    fn allocate_overflow_slot(&mut self, context: &WriteContext<'_, V>, home: usize) -> Position {
-        let (mut last, mut length) = (&context.buckets[home], 1);
-        while let Some(bucket) = last.next() {
-            (last, length) = (&context.buckets[bucket], length + 1);
-            if let Some(slot) = last.free_slots().next() {
-                return Position { bucket, slot };
-            }
-        }
-        let next = self.primary + self.overflow;
-        if length < CHAIN_MAX && next < context.buckets.len() {
-            self.overflow += 1;
-            last.set_next(next);
-            return Position { bucket: next, slot: 0 };
-        }
-        let position = iter::successors(Some(home), |&bucket| context.buckets[bucket].next())
-            .flat_map(|bucket| (0..SLOTS).map(move |slot| Position { bucket, slot }))
-            .min_by_key(|position| context.buckets[position.bucket].mark(position.slot))
+    fn evict_from_chain(&mut self, context: &WriteContext<'_, V>, home: usize) -> Location {
+        let location = iter::successors(Some(home), |&bucket| context.buckets[bucket].next())
+            .flat_map(|bucket| (0..SLOTS).map(move |slot| Location { bucket, slot }))
+            .min_by_key(|location| context.buckets[location.bucket].mark(location.slot))
             .expect("invariant: a bucket has slots");
         self.counts.evictions += 1;
-        self.take(context, &context.buckets[position.bucket], position.slot, RemovalCause::Evicted);
-        position
+        self.take(context, &context.buckets[location.bucket], location.slot, RemovalCause::Evicted);
+        location
     }
 
     fn enforce_capacity(&mut self, context: &WriteContext<'_, V>) {
@@ -463,7 +397,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// skips it and returns `true`. Every second skipped entry is aged.
     fn skip_referenced(&mut self, context: &WriteContext<'_, V>) -> bool {
         loop {
-            let Position { bucket: index, slot } = self.hand;
+            let Location { bucket: index, slot } = self.hand;
             let bucket = &context.buckets[index];
             if let Some(slot) = bucket.main_slots_from(slot).next() {
                 let mark = bucket.mark(slot);
@@ -480,22 +414,24 @@ impl<V: Send + Sync + 'static> Shard<V> {
                 self.hand.slot = slot + 1;
                 return true;
             }
-            self.hand = self.next_bucket();
+            self.hand = self.next_bucket(context);
         }
     }
 
-    const fn next_bucket(&self) -> Position {
-        Position { bucket: (self.hand.bucket + 1) % (self.primary + self.overflow), slot: 0 }
+    const fn buckets_in_use(&self, context: &WriteContext<'_, V>) -> usize {
+        context.buckets.size().primary() + self.overflow
     }
 
-    /// Pops the probationary queue, and returns the entry's position if it is still in the table.
+    const fn next_bucket(&self, context: &WriteContext<'_, V>) -> Location {
+        Location { bucket: (self.hand.bucket + 1) % self.buckets_in_use(context), slot: 0 }
+    }
+
+    /// Pops the probationary queue, and returns the entry's location if it is still in the table.
     fn pop_probation<'d>(
         &mut self,
         context: &WriteContext<'d, V>,
     ) -> Option<(&'d Bucket<V>, usize)> {
-        let Probationer { word, bucket, time_and_slot, .. } = self.probation.pop_front()?;
-        let (bucket, slot) = (&context.buckets[bucket as usize], (time_and_slot % TICK) as usize);
-        (bucket.word(slot) == word && !bucket.is_main(slot)).then_some((bucket, slot))
+        self.probation.pop_front()?.slot(*context.buckets)
     }
 
     /// Evicts or promotes the oldest probationary entry. Returns `true` if it was evicted.
@@ -523,11 +459,11 @@ impl<V: Send + Sync + 'static> Shard<V> {
 
     /// Runs the CLOCK hand to evict a main entry. Returns `false` if there is none.
     fn evict_main(&mut self, context: &WriteContext<'_, V>) -> bool {
-        let buckets = self.primary + self.overflow;
+        let buckets = self.buckets_in_use(context);
         let mut last_visited = None;
         let mut steps = 0;
         while steps < HAND_BUCKETS_MAX || last_visited.is_none() {
-            let Position { bucket: index, slot } = self.hand;
+            let Location { bucket: index, slot } = self.hand;
             let bucket = &context.buckets[index];
             for slot in bucket.main_slots_from(slot) {
                 let mark = bucket.mark(slot);
@@ -537,16 +473,16 @@ impl<V: Send + Sync + 'static> Shard<V> {
                     return true;
                 }
                 bucket.set_mark(slot, mark - 1);
-                last_visited = Some(Position { bucket: index, slot });
+                last_visited = Some(Location { bucket: index, slot });
             }
-            self.hand = self.next_bucket();
+            self.hand = self.next_bucket(context);
             steps += 1;
             if steps > buckets && last_visited.is_none() {
                 return false;
             }
         }
         // Every entry visited was referenced. Evict the last one, to bound the work.
-        let Some(Position { bucket, slot }) = last_visited else { return false };
+        let Some(Location { bucket, slot }) = last_visited else { return false };
         self.take(context, &context.buckets[bucket], slot, RemovalCause::Evicted);
         true
     }
@@ -578,13 +514,22 @@ impl<V: Send + Sync + 'static> Shard<V> {
     #[cfg(any(test, feature = "interleaved"))]
     pub(super) fn check_invariants(&self, context: &WriteContext<'_, V>) {
         let (mut live, mut main_len, mut weight) = (0, 0, 0);
-        for bucket in context.buckets {
+        for bucket in *context.buckets {
             for slot in 0..SLOTS {
                 let Some(node) = bucket.node(slot, context.guard) else {
                     // The mark is not checked, because a reader may set it after the slot is freed.
                     assert!(!bucket.is_main(slot), "free slot is flagged as main");
                     continue;
                 };
+                let found = find(&context.buckets, node.hash(), node.key(), context.guard);
+                assert!(found.is_some(), "entry is not in the chain of its hash");
+                let (group, due) = (
+                    context.buckets.size().home(node.hash()) / GROUP_BUCKETS,
+                    sweep_deadline(node),
+                );
+                // A hit can change an expiry without the lock, but only one that is not fixed.
+                let is_fixed = due != Tick::NEVER && due == node.expires_max();
+                assert!(!is_fixed || self.deadlines.is_due(group, due), "entry has no deadline");
                 live += 1;
                 main_len += usize::from(bucket.is_main(slot));
                 weight += u64::from(node.weight());
@@ -615,8 +560,25 @@ const fn smoothed(rate: u32, has_happened: bool, window: u32) -> u32 {
     rate - rate / window + if has_happened { GHOST_RATE_SCALE / window } else { 0 }
 }
 
-/// Iterates over a primary bucket and its overflow buckets.
-fn chain<V>(buckets: &[Bucket<V>], home: usize) -> impl Iterator<Item = &Bucket<V>> {
-    let next = |bucket: &&Bucket<V>| bucket.next().map(|next| &buckets[next]);
-    iter::successors(Some(&buckets[home]), next)
+/// Returns the key's entry and its location, even if the entry is dead.
+#[inline(always)]
+fn find<'g, V>(
+    buckets: &Buckets<'g, V>,
+    hash: u64,
+    key: &[u8],
+    guard: &'g Guard,
+) -> Option<(Location, NodeRef<'g, V>)> {
+    let fingerprint = Fingerprint::from_hash(hash);
+    let mut bucket = buckets.size().home(hash);
+    loop {
+        for slot in buckets[bucket].matching(fingerprint) {
+            if let Some(node) = buckets[bucket].node_matching(slot, fingerprint, guard)
+                && node.hash() == hash
+                && node.key() == key
+            {
+                return Some((Location { bucket, slot }, node));
+            }
+        }
+        bucket = buckets[bucket].next()?;
+    }
 }

@@ -8,10 +8,10 @@
 //! All atomics are relaxed. Except for the total weight, they only affect the choice of a victim.
 
 use super::{
-    ENTRIES_PER_BUCKET, HAND_BUCKETS_MAX, PROBATION_DIVISOR, Position, Probationer, SHARDS_MAX,
-    Shard, TICK, WriteContext, shards_for,
+    ENTRIES_PER_BUCKET, HAND_BUCKETS_MAX, PROBATION_DIVISOR, Probationer, Shard, TICK,
+    WriteContext, shards_for,
 };
-use crate::raw::MARK_MAX;
+use crate::raw::{Location, MARK_MAX, SHARDS_MAX};
 use crate::removal::RemovalCause;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::atomic::{AtomicU32, AtomicU64};
@@ -226,15 +226,15 @@ impl<'a> Search<'a> {
         shard: &mut Shard<V>,
         context: &WriteContext<'_, V>,
     ) -> bool {
-        let buckets = if shard.main_len == 0 { 0 } else { shard.primary + shard.overflow };
-        let Position { bucket: first, mut slot } = shard.hand;
+        let buckets = if shard.main_len == 0 { 0 } else { shard.buckets_in_use(context) };
+        let Location { bucket: first, mut slot } = shard.hand;
         for (index, bucket) in context.buckets[..buckets].iter().enumerate().skip(first) {
             for slot in bucket.main_slots_from(slot) {
                 let mark = bucket.mark(slot);
                 if (mark == 0 || self.skips >= SKIPS_MAX)
                     && bucket.node(slot, context.guard).is_some_and(|it| it.hash() != self.written)
                 {
-                    shard.hand = Position { bucket: index, slot: slot + 1 };
+                    shard.hand = Location { bucket: index, slot: slot + 1 };
                     shard.take(context, bucket, slot, RemovalCause::Evicted);
                     return true;
                 }
@@ -243,7 +243,7 @@ impl<'a> Search<'a> {
             }
             slot = 0;
         }
-        shard.hand = Position { bucket: 0, slot: 0 };
+        shard.hand = Location { bucket: 0, slot: 0 };
         false
     }
 }

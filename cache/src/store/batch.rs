@@ -7,7 +7,7 @@ use weft_proto::id::KeyHash;
 
 use super::Store;
 use crate::fence::FenceSeq;
-use crate::shard::SHARDS_MAX;
+use crate::raw::SHARDS_MAX;
 use crate::sync::INTERLEAVED;
 
 /// Smallest batch that is sorted by shard. In smaller batches, few hashes share a shard.
@@ -53,7 +53,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                         self.prefetch_entry_removal(later);
                     }
                     self.fence.stamp(KeyHash(hash), seq);
-                    shard.remove(context, self.home_bucket(KeyHash(hash)), hash);
+                    shard.remove(context, hash);
                 }
                 removed += shard.counts.invalidated - before;
             });

@@ -102,15 +102,14 @@ impl<V: Send + Sync + 'static> LockedShards<'_, V> {
     fn change<R>(
         &mut self,
         hash: KeyHash,
-        change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>, usize) -> R,
+        change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>) -> R,
     ) -> R {
         let Self { store, guard, shards } = self;
         let index = store.shard_of(hash);
         let position = shards.binary_search_by_key(&index, |&(index, _)| index);
         let (_, shard) =
             &mut shards[position.expect("invariant: every shard of the group is locked")];
-        let (context, home) = (store.context(index, guard), store.home_bucket(hash));
-        store.with_locked_shard(shard, &context, |shard, context| change(shard, context, home))
+        store.with_locked_shard((shard, index), guard, change)
     }
 
     /// Returns the number of entries that key invalidations have removed from these shards.
@@ -121,9 +120,9 @@ impl<V: Send + Sync + 'static> LockedShards<'_, V> {
     /// Removes the entries with this hash, and fences out its in-flight loads and writes.
     fn remove(&mut self, hash: KeyHash, seq: FenceSeq) {
         let store = self.store;
-        self.change(hash, |shard, context, home| {
+        self.change(hash, |shard, context| {
             store.fence.stamp(hash, seq);
-            shard.remove(context, home, hash.0);
+            shard.remove(context, hash.0);
         });
     }
 
@@ -253,8 +252,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                 self.groups.atomically(|| {
                     for change in &weighed {
                         shards.remove(change.hash, seq);
-                        shards
-                            .change(change.hash, |shard, _, _| shard.counts.writes_overtaken += 1);
+                        shards.change(change.hash, |shard, _| shard.counts.writes_overtaken += 1);
                     }
                 });
                 shards.restamp(&hashes);
@@ -292,8 +290,8 @@ impl<V: Send + Sync + 'static> Store<V> {
             // Order bulk invalidations entirely before or after the transaction.
             let bulk = self.fence.block_bulk();
             for (place, &Condition { hash, key, version }) in conditions.iter().enumerate() {
-                let found = shards.change(hash, |shard, context, home| {
-                    let current = shard.get(context, home, hash.0, key);
+                let found = shards.change(hash, |shard, context| {
+                    let current = shard.get(context, hash.0, key);
                     let current =
                         current.filter(|&node| !self.is_expired(node) && !bulk.covers(node));
                     current.map(|node| Version(node.fence_seq()))
@@ -328,13 +326,13 @@ impl<V: Send + Sync + 'static> Store<V> {
     ) {
         self.groups.atomically(|| {
             for WeighedChange { hash, incoming, .. } in &changes {
-                shards.change(*hash, |shard, context, home| {
+                shards.change(*hash, |shard, context| {
                     self.fence.stamp(*hash, seq);
                     if in_place && incoming.is_some() {
                         return;
                     }
                     let invalidated = shard.counts.invalidated;
-                    shard.remove(context, home, hash.0);
+                    shard.remove(context, hash.0);
                     if incoming.is_some() {
                         // A replaced entry does not count as invalidated.
                         shard.counts.invalidated = invalidated;
@@ -346,9 +344,9 @@ impl<V: Send + Sync + 'static> Store<V> {
                 let weight = incoming.weight;
                 let meta = if in_place { EntryMeta { tags: &kept_tags, ..meta } } else { meta };
                 let node = self.new_node(hash, key, incoming.take(), meta, weight, ticket);
-                shards.change(hash, |shard, context, home| {
+                shards.change(hash, |shard, context| {
                     shard.counts.writes += 1;
-                    shard.put(context, home, node);
+                    shard.put(context, node);
                 });
             }
         });

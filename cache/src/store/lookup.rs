@@ -10,15 +10,15 @@ use std::collections::BinaryHeap;
 
 use weft_proto::id::KeyHash;
 
-use super::{Store, lock};
+use super::Store;
 use crate::clock::Tick;
 use crate::entry::Entry;
 use crate::horizon::BootTime;
 use crate::lease::is_leased;
-use crate::raw::{Bucket, Fingerprint, NodeRef, SLOTS, prefetch};
+use crate::raw::{Bucket, Fingerprint, NodeRef, SLOTS};
 use crate::sync::{Guard, pin};
 
-/// Buckets that a scan visits under one epoch guard: a few hundred entries.
+/// Bucket chains that a scan visits under one epoch guard: a few hundred entries.
 const SCAN_STEP_BUCKETS: usize = 64;
 
 impl<V: Send + Sync + 'static> Store<V> {
@@ -32,12 +32,9 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         read: impl FnOnce(Entry<'_, V>) -> R,
     ) -> Option<R> {
-        // In a large or sparse table the bucket is rarely in the CPU cache, so fetch it early.
-        let home = self.primary_bucket(hash);
-        prefetch(home);
         let guard = pin();
         self.counters.record_lookup(&guard);
-        let found = self.find_fresh::<true>(home, hash, key, &guard);
+        let found = self.find_fresh::<true>(hash, key, &guard);
         if found.is_none() {
             self.counters.record_miss(&guard);
         }
@@ -63,7 +60,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
-        self.find_fresh::<false>(self.primary_bucket(hash), hash, key, guard)
+        self.find_fresh::<false>(hash, key, guard)
     }
 
     /// Finds the entry for a lookup that the caller counts as a hit or a miss.
@@ -74,19 +71,18 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
-        self.find_fresh::<true>(self.primary_bucket(hash), hash, key, guard)
+        self.find_fresh::<true>(hash, key, guard)
     }
 
     #[inline(always)]
     fn find_fresh<'g, const IS_COUNTED: bool>(
         &'g self,
-        home: &'g Bucket<V>,
         hash: KeyHash,
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
         match self.settings.max_staleness {
-            None => self.find_any::<IS_COUNTED>(home, hash, key, guard),
+            None => self.find_any::<IS_COUNTED>(hash, key, guard),
             Some(_) => self.find_bounded::<IS_COUNTED>(hash, key, guard),
         }
     }
@@ -110,7 +106,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             return None;
         }
         let proven = self.clock.since_base(proven.as_nanos());
-        let node = self.find_any::<IS_COUNTED>(self.primary_bucket(hash), hash, key, guard)?;
+        let node = self.find_any::<IS_COUNTED>(hash, key, guard)?;
         let age = now.saturating_sub(proven.max(node.filled_at().nanos()));
         (age <= *max_nanos).then_some(node)
     }
@@ -136,12 +132,11 @@ impl<V: Send + Sync + 'static> Store<V> {
     #[inline(always)]
     fn find_any<'g, const IS_COUNTED: bool>(
         &'g self,
-        home: &'g Bucket<V>,
         hash: KeyHash,
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
-        let (bucket, slot, node) = self.find_in_chain(home, hash, key, guard)?;
+        let (bucket, slot, node) = self.find_entry(hash, key, guard)?;
         self.access::<IS_COUNTED>(bucket, slot, node)
     }
 
@@ -153,19 +148,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<(&'g Bucket<V>, usize, NodeRef<'g, V>)> {
-        self.find_in_chain(self.primary_bucket(hash), hash, key, guard)
-    }
-
-    /// Searches the hash's primary bucket, `home`, and its overflow buckets.
-    #[inline(always)]
-    fn find_in_chain<'g>(
-        &'g self,
-        home: &'g Bucket<V>,
-        hash: KeyHash,
-        key: &[u8],
-        guard: &'g Guard,
-    ) -> Option<(&'g Bucket<V>, usize, NodeRef<'g, V>)> {
-        let (fingerprint, mut bucket) = (Fingerprint::from_hash(hash.0), home);
+        let buckets = self.buckets_of(hash, guard);
+        let (fingerprint, mut bucket) = (Fingerprint::from_hash(hash.0), buckets.home(hash.0));
         loop {
             if let Some((slot, node)) = bucket.any_matching(fingerprint, guard) {
                 node.prefetch_key_end(key.len());
@@ -176,7 +160,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                     return Some((bucket, slot, node));
                 }
             }
-            bucket = &self.buckets[bucket.next()? + self.shard_of(hash) * self.stride];
+            bucket = buckets.after(bucket)?;
         }
     }
 
@@ -259,15 +243,15 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Calls `show` for a few entries, starting at the cursor `from`, which is 0 for a new scan.
     /// Returns the next cursor, or `None` at the end.
     ///
-    /// No lock is held during `show`. Entries never move, so an entry that is present for the whole
-    /// scan is visited exactly once.
+    /// No lock is held during `show`. A cursor is a position in hash order, which resizing keeps,
+    /// so an entry that is present for the whole scan is visited exactly once.
     pub fn scan(&self, from: usize, mut show: impl FnMut(Entry<'_, V>)) -> Option<usize> {
         self.scan_slots(from, |_, _, node| show(Entry::new(node, &self.clock)))
     }
 
     /// Returns the exclusive upper bound of the cursors of [`scan`](Self::scan).
     pub fn scan_end(&self) -> usize {
-        self.buckets.len()
+        self.shard_count() * self.table.positions()
     }
 
     /// Returns the keys of at most `count` live entries, from the highest access mark downwards.
@@ -305,16 +289,16 @@ impl<V: Send + Sync + 'static> Store<V> {
         from: usize,
         mut show: impl FnMut(&Bucket<V>, usize, NodeRef<'_, V>),
     ) -> Option<usize> {
-        let (shard, bucket) = (from / self.stride, from % self.stride);
-        let next_shard = (shard + 1) * self.stride;
-        // Skip empty shards, to avoid touching uncommitted memory.
-        let is_empty = bucket == 0 && self.is_here() && lock(&self.shards[shard]).is_empty();
-        let end = if is_empty { next_shard } else { next_shard.min(from + SCAN_STEP_BUCKETS) };
-        let guard = pin();
-        let oldest = self.oldest_allowed();
-        for bucket in self.buckets[from..end].iter().filter(|_| !is_empty) {
+        let positions = self.table.positions();
+        let (shard, start) = (from / positions, from % positions);
+        let (guard, oldest) = (pin(), self.oldest_allowed());
+        let buckets = self.table.buckets(shard, &guard);
+        let size = buckets.size();
+        for bucket in buckets.chains(size.home_at(start), SCAN_STEP_BUCKETS) {
             for slot in 0..SLOTS {
                 if let Some(node) = bucket.node(slot, &guard)
+                    // If the array has shrunk, the first chain also has earlier positions.
+                    && size.position(node.hash()) >= start
                     && !self.is_dead(node)
                     && self.is_fresh_enough(node, oldest)
                 {
@@ -322,7 +306,8 @@ impl<V: Send + Sync + 'static> Store<V> {
                 }
             }
         }
-        (end < self.buckets.len()).then_some(end)
+        let end = size.start_of(size.home_at(start) + SCAN_STEP_BUCKETS).unwrap_or(positions);
+        Some(shard * positions + end).filter(|&next| next < self.scan_end())
     }
 }
 

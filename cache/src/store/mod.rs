@@ -45,9 +45,9 @@ use crate::fence::{self, ChangedKeys, Fence, SEQ_STEP, Ticket, Unattached};
 use crate::lease::{LeaseRefused, Leases, is_lease};
 use crate::pattern::Pattern;
 use crate::policy::{KeyPolicy, Policies, Times};
-use crate::raw::{Bucket, FreeLists, Garbage, Header, NoMemory, OwnedNode, Zeroed};
+use crate::raw::{Buckets, FreeLists, Garbage, Header, NoMemory, OwnedNode, Table};
 use crate::settings::{CAPACITY_MAX, Settings};
-use crate::shard::{Search, Shard, Weight, WriteContext, buckets_for, shards_for};
+use crate::shard::{ENTRIES_PER_BUCKET, Search, Shard, Weight, WriteContext, shards_for};
 use crate::stats::{CacheStats, LoadCounters};
 use crate::sync::atomic::{AtomicBool, AtomicU32};
 use crate::sync::{Guard, Home, Mutex, MutexGuard, PoisonError, pin, thread_index};
@@ -66,7 +66,7 @@ pub use received::KeyRemoval;
 #[cfg(all(test, not(feature = "interleaved")))]
 pub(crate) use sweep::FREE_INTERVAL;
 
-/// The writer-side state of a table, with one lock for each range of buckets.
+/// The writer-side state of a table, with one lock for each array of buckets.
 type Shards<V> = Box<[CachePadded<Mutex<Shard<V>>>]>;
 
 /// The concurrent cache of one namespace, bounded by entry count and optionally by weight.
@@ -80,12 +80,8 @@ pub struct Store<V> {
     policies: Policies,
     /// Allocated when the first adaptive time to live is set.
     adaptive: OnceLock<AdaptiveTtls>,
-    buckets: Zeroed<Bucket<V>>,
+    table: Table<V>,
     shards: Shards<V>,
-    /// Total number of buckets per shard.
-    stride: usize,
-    /// Number of primary buckets per shard.
-    primary: usize,
     shard_capacity: usize,
     garbage: Garbage<V>,
     free_lists: FreeLists<V>,
@@ -107,16 +103,14 @@ pub struct Store<V> {
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
-    /// Creates a store. Address space for the full capacity is reserved at once, and memory is
-    /// committed as entries are stored.
+    /// Creates a store. Its table starts small, and grows with the entries up to the capacity.
     ///
     /// # Errors
-    /// Returns [`NoMemory`] if the address space cannot be reserved.
+    /// Returns [`NoMemory`] if the fixed part of the store cannot be allocated.
     pub fn new(mut settings: Settings<V>) -> Result<Self, NoMemory> {
         let capacity = settings.capacity.clamp(1, CAPACITY_MAX);
         let count = shards_for(capacity);
         let shard_capacity = capacity / count;
-        let (primary, stride) = buckets_for(shard_capacity);
         let weight_max = settings.weigher.as_ref().map(|(_, max)| *max);
         let shard = || CachePadded::new(Mutex::new(Shard::new(shard_capacity)));
         let mut fence = Fence::new()?;
@@ -134,10 +128,8 @@ impl<V: Send + Sync + 'static> Store<V> {
             leases: Leases::new()?,
             policies: Policies::new(times)?,
             adaptive: OnceLock::new(),
-            buckets: Zeroed::new(count * stride)?,
+            table: Table::new(count, shard_capacity.div_ceil(ENTRIES_PER_BUCKET))?,
             shards: (0..count).map(|_| shard()).collect(),
-            stride,
-            primary,
             shard_capacity,
             garbage,
             free_lists: FreeLists::new(),
@@ -178,16 +170,16 @@ impl<V: Send + Sync + 'static> Store<V> {
         let weight = self.validate(key, &mut incoming, meta).inspect_err(|_| self.remove(hash))?;
         let node = self.new_node(hash, key, incoming.take(), meta, weight, ticket);
         let seq = self.fence.advance();
-        let stored = self.with_shard_of(hash, |shard, context, home| {
+        let stored = self.with_shard_of(hash, |shard, context| {
             let overtaken = self.fence.overtaken(hash, ticket);
             self.fence.stamp(hash, seq);
             if overtaken || self.fence.covers(key, meta.tags, ticket) {
                 shard.counts.writes_overtaken += 1;
-                shard.remove(context, home, hash.0);
+                shard.remove(context, hash.0);
                 return Err(node);
             }
             shard.counts.writes += 1;
-            shard.put(context, home, node);
+            shard.put(context, node);
             Ok(())
         });
         self.finish_insertion(hash);
@@ -203,9 +195,9 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
         self.prefetch(hash);
         let seq = self.fence.advance();
-        self.with_shard_of(hash, |shard, context, home| {
+        self.with_shard_of(hash, |shard, context| {
             self.fence.stamp(hash, seq);
-            shard.remove(context, home, hash.0);
+            shard.remove(context, hash.0);
         });
     }
 
@@ -337,7 +329,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         is_overtaken: impl FnOnce() -> bool,
     ) -> Result<(), NotStored> {
         let node = self.new_node(hash, key, incoming.take(), meta, weight, ticket);
-        let stored = self.with_shard_of(hash, |shard, context, home| {
+        let stored = self.with_shard_of(hash, |shard, context| {
             if is_overtaken() || self.fence.covers(key, meta.tags, ticket) {
                 shard.counts.fills_refused += 1;
                 return Err(node);
@@ -345,7 +337,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             shard.counts.fills += 1;
             self.count_origin(ticket);
             let ghost_hits = shard.counts.ghost_hits;
-            shard.put(context, home, node);
+            shard.put(context, node);
             shard.counts.capacity_misses += shard.counts.ghost_hits - ghost_hits;
             Ok(())
         });
@@ -671,20 +663,15 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
-    /// Runs `change` on the locked shard of `hash`, passing the index of its primary bucket.
-    /// Anything that `change` returns is dropped after unlocking.
+    /// Runs `change` on the locked shard of `hash`. Anything that `change` returns is dropped after
+    /// unlocking.
     #[inline(always)]
     fn with_shard_of<R>(
         &self,
         hash: KeyHash,
-        change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>, usize) -> R,
+        change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>) -> R,
     ) -> R {
-        let home = self.home_bucket(hash);
-        self.with_shard(
-            self.shard_of(hash),
-            #[inline(always)]
-            |shard, context| change(shard, context, home),
-        )
+        self.with_shard(self.shard_of(hash), change)
     }
 
     #[inline(always)]
@@ -694,46 +681,50 @@ impl<V: Send + Sync + 'static> Store<V> {
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>) -> R,
     ) -> R {
         let guard = pin();
-        let context = self.context(index, &guard);
-        let result = self.with_locked_shard(&mut lock(&self.shards[index]), &context, change);
+        let result =
+            self.with_locked_shard((&mut lock(&self.shards[index]), index), &guard, change);
         guard.collect_if_due();
         result
     }
 
-    #[inline]
-    fn context<'a>(&'a self, index: usize, guard: &'a Guard) -> WriteContext<'a, V> {
-        let buckets = &self.buckets[index * self.stride..][..self.stride];
-        let is_weighted = self.settings.weigher.is_some();
-        let is_exact = self.settings.has_versions;
-        WriteContext { buckets, garbage: &self.garbage, guard, is_weighted, is_exact }
-    }
-
-    #[inline]
+    /// Runs `change`, which may insert one entry, and then grows the shard's array if necessary.
+    #[inline(always)]
     fn with_locked_shard<R>(
         &self,
-        shard: &mut Shard<V>,
-        context: &WriteContext<'_, V>,
+        (shard, index): (&mut Shard<V>, usize),
+        guard: &Guard,
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>) -> R,
     ) -> R {
+        let (context, entries) = (self.context(index, guard), shard.len());
         let before = context.is_weighted.then(|| self.weight.before_change(shard));
-        let result = change(shard, context);
+        let result = change(shard, &context);
+        if shard.len() > entries && shard.is_crowded(&context) {
+            shard.fit((&self.table, index), self.context(index, guard));
+        }
         if let Some(before) = before {
             self.weight.after_change(shard, before);
         }
         result
     }
 
+    /// The caller must hold the shard's lock, which keeps its array current.
     #[inline]
-    fn shard_of(&self, hash: KeyHash) -> usize {
-        fence::bucket(hash) & (self.shards.len() - 1)
+    fn context<'a>(&'a self, index: usize, guard: &'a Guard) -> WriteContext<'a, V> {
+        let buckets = self.table.buckets(index, guard);
+        let is_weighted = self.settings.weigher.is_some();
+        let is_exact = self.settings.has_versions;
+        WriteContext { buckets, garbage: &self.garbage, guard, is_weighted, is_exact }
     }
 
-    /// Returns the index of the hash's primary bucket within its shard.
     #[inline]
-    fn home_bucket(&self, hash: KeyHash) -> usize {
-        // Multiply-shift range reduction of the lower 32 bits. The product is below `primary *
-        // 2^32`, so the result is below `primary`.
-        ((u64::from(hash.0 as u32) * self.primary as u64) >> u32::BITS) as usize
+    fn shard_of(&self, hash: KeyHash) -> usize {
+        self.table.shard(fence::bucket(hash))
+    }
+
+    /// Returns the current array of the hash's shard, for a reader.
+    #[inline]
+    fn buckets_of<'g>(&'g self, hash: KeyHash, guard: &'g Guard) -> Buckets<'g, V> {
+        self.table.buckets(fence::bucket(hash), guard)
     }
 
     fn capacity(&self) -> usize {
@@ -748,6 +739,13 @@ impl<V: Send + Sync + 'static> Store<V> {
         if let Some(wake) = &self.settings.wake {
             wake();
         }
+    }
+
+    /// Returns the size of the current bucket arrays.
+    #[cfg(any(test, feature = "interleaved"))]
+    pub fn table_bytes(&self) -> usize {
+        let guard = pin();
+        (0..self.shards.len()).map(|index| size_of_val(*self.table.buckets(index, &guard))).sum()
     }
 
     /// Checks the store's internal invariants, and panics if one is violated.

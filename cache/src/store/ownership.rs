@@ -9,9 +9,9 @@
 
 use std::mem;
 
-use super::{Shards, Store, lock};
+use super::{Shards, Store};
 use crate::error::NotStored;
-use crate::raw::{Bucket, FreeLists, Garbage, OwnedNode, STORE_BACKLOG_MAX, Zeroed};
+use crate::raw::{Arrays, FreeLists, Garbage, OwnedNode, STORE_BACKLOG_MAX};
 use crate::removal::is_foreign;
 use crate::settings::Weigher;
 use crate::sync::{ask_again_for_threads, drop_rejected, drop_store_later, stores_leaving};
@@ -120,39 +120,16 @@ impl<V: Send + Sync + 'static> Store<V> {
         if is_plain && (is_cheap || stores_leaving() > STORE_BACKLOG_MAX) {
             return;
         }
-        let (buckets, shards) = (mem::take(&mut self.buckets), mem::take(&mut self.shards));
+        let (_arrays, _shards) = (self.table.take(), mem::take(&mut self.shards));
         let _free_lists = mem::replace(&mut self.free_lists, FreeLists::new());
-        drop_store_later(Contents { buckets, shards, _free_lists, _weigher: weigher });
+        drop_store_later(Contents { _arrays, _shards, _free_lists, _weigher: weigher });
     }
 }
 
 /// The parts of a dropped store that may own application values.
 struct Contents<V> {
-    buckets: Zeroed<Bucket<V>>,
-    shards: Shards<V>,
+    _arrays: Option<Arrays<V>>,
+    _shards: Shards<V>,
     _free_lists: FreeLists<V>,
     _weigher: Option<(Weigher<V>, u64)>,
-}
-
-impl<V> Drop for Contents<V> {
-    fn drop(&mut self) {
-        free_entries(&mut self.buckets, &self.shards);
-    }
-}
-
-impl<V> Drop for Store<V> {
-    fn drop(&mut self) {
-        free_entries(&mut self.buckets, &self.shards);
-    }
-}
-
-/// Frees all entries of a store that is being dropped.
-fn free_entries<V>(buckets: &mut [Bucket<V>], shards: &Shards<V>) {
-    let stride = buckets.len() / shards.len().max(1);
-    for (index, shard) in shards.iter().enumerate() {
-        // Skip empty shards, because touching their buckets would commit memory.
-        if !lock(shard).is_empty() {
-            buckets[index * stride..][..stride].iter_mut().for_each(Bucket::free);
-        }
-    }
 }

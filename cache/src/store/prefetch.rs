@@ -39,7 +39,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     #[inline]
-    pub(super) fn primary_bucket(&self, hash: KeyHash) -> &Bucket<V> {
-        &self.buckets[self.shard_of(hash) * self.stride + self.home_bucket(hash)]
+    fn primary_bucket(&self, hash: KeyHash) -> *const Bucket<V> {
+        self.table.address(self.shard_of(hash), hash.0)
     }
 }

@@ -46,14 +46,14 @@ impl<V: Send + Sync + 'static> Store<V> {
             self.remove(hash);
             return None;
         };
-        self.with_shard_of(hash, |shard, context, home| {
+        self.with_shard_of(hash, |shard, context| {
             // Earlier bulk invalidations are checked against the entry here. Later ones are checked
             // against the ticket in `push`.
             let bulk = self.fence.block_bulk();
             let seq = self.fence.advance();
             self.fence.stamp(hash, seq);
             shard.counts.pushed += 1;
-            let current = shard.get(context, home, hash.0, key);
+            let current = shard.get(context, hash.0, key);
             let current = current.filter(|&node| !self.is_expired(node) && !bulk.covers(node));
             drop(bulk);
             let ordering = current.map(|node| version_of(node.value()).cmp(&version));
@@ -74,7 +74,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                 expires_max: inherit(node.expires_max()),
                 policy: node.policy(),
             });
-            shard.remove(context, home, hash.0);
+            shard.remove(context, hash.0);
             replacement
         })
     }
@@ -99,9 +99,9 @@ impl<V: Send + Sync + 'static> Store<V> {
             Header { hash: hash.0, fence_seq, filled_at, expires, expires_max, weight, policy };
         self.charge(weight);
         let node = OwnedNode::new(self.mark_for_observation(header), &[], key, incoming.take());
-        let stored = self.with_shard_of(hash, |shard, context, home| {
+        let stored = self.with_shard_of(hash, |shard, context| {
             // A value that was loaded or written in the meantime is at least as new.
-            let current = shard.get(context, home, hash.0, key);
+            let current = shard.get(context, hash.0, key);
             if current.is_some_and(|current| !self.is_dead(current))
                 || self.fence.overtaken(hash, ticket)
                 || self.fence.covers(key, &[], ticket)
@@ -110,7 +110,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             }
             shard.counts.replaced += 1;
             self.count_origin(ticket);
-            shard.put(context, home, node);
+            shard.put(context, node);
             Ok(())
         });
         self.finish_insertion(hash);

@@ -43,9 +43,9 @@ impl<V: Send + Sync + 'static> Store<V> {
     pub(super) fn mark_keys_stale(&self, hashes: &[u64]) -> u64 {
         let (seq, mut marked) = (self.fence.advance(), 0);
         for &hash in hashes {
-            self.with_shard_of(KeyHash(hash), |shard, context, home| {
+            self.with_shard_of(KeyHash(hash), |shard, context| {
                 self.fence.stamp(KeyHash(hash), seq);
-                shard.for_each(context, home, hash, |node| {
+                shard.for_each(context, hash, |node| {
                     if !self.has_expired(node.expires()) {
                         node.mark_stale();
                         marked += 1;

@@ -5,14 +5,14 @@
 //! the removal of unattached entries after a lease's expiry depends on it.
 //!
 //! A sweep after a bulk invalidation visits every entry. A periodic sweep visits only the buckets
-//! whose [deadline](crate::deadlines) has passed.
+//! whose [deadline](crate::deadlines) has passed. Both first shrink a shard's array if it is sparse.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Store;
 use super::restore::RESTORE_TIMEOUT;
 use super::stale::SweepStarts;
+use super::{Store, lock};
 use crate::clock::Tick;
 use crate::deadlines::GROUP_BUCKETS;
 use crate::raw::NodeRef;
@@ -62,8 +62,8 @@ struct SweepCursor {
     /// Start time, in nanoseconds since the store was created.
     started_at: u64,
     shard: usize,
-    /// The next group of buckets.
-    group: usize,
+    /// The next position in the shard, which stays valid if its array is resized.
+    position: usize,
 }
 
 /// The work that remains after a sweep.
@@ -177,23 +177,37 @@ impl<V: Send + Sync + 'static> Store<V> {
     fn sweep_some(&self) -> bool {
         let Some(mut cursor) = self.sweep_due() else { return false };
         for _ in 0..STEPS_PER_CALL {
+            let is_resized = cursor.position == 0 && self.fit(cursor.shard);
             let step = |shard: &mut _, context: &WriteContext<'_, V>| {
                 self.sweep_step(shard, context, cursor)
             };
             match self.with_shard(cursor.shard, step) {
-                Some(group) => cursor.group = group,
-                None => (cursor.shard, cursor.group) = (cursor.shard + 1, 0),
+                Some(position) => cursor.position = position,
+                None => (cursor.shard, cursor.position) = (cursor.shard + 1, 0),
             }
             if cursor.shard == self.shard_count() {
                 self.finish_sweep(cursor);
                 return false;
+            }
+            // A resize can take as long as all the steps of a call.
+            if is_resized {
+                break;
             }
         }
         self.sweep().in_progress = Some(cursor);
         true
     }
 
-    /// Sweeps a part of a shard. Returns the group to continue with, or `None` at the shard's end.
+    /// Fits a shard's array to its entries, and returns `true` if that changed its size.
+    ///
+    /// Dead entries still count, so a cache that is cleared and filled again keeps its arrays.
+    fn fit(&self, index: usize) -> bool {
+        let guard = pin();
+        let mut shard = lock(&self.shards[index]);
+        shard.fit((&self.table, index), self.context(index, &guard))
+    }
+
+    /// Sweeps a part of a shard. Returns the position to continue at, or `None` at the shard's end.
     fn sweep_step(
         &self,
         shard: &mut Shard<V>,
@@ -201,12 +215,14 @@ impl<V: Send + Sync + 'static> Store<V> {
         cursor: SweepCursor,
     ) -> Option<usize> {
         let is_complete = cursor.complete.is_some();
-        if shard.is_empty() || !is_complete && shard.deadlines.is_unused() {
+        if shard.len() == 0 || !is_complete && shard.deadlines.is_unused() {
             return None;
         }
-        let groups = context.buckets.len().div_ceil(GROUP_BUCKETS);
-        let (mut next, mut swept) = (cursor.group, 0);
-        while next < groups.min(cursor.group + STEP_DEADLINES) && swept < STEP_BUCKETS {
+        let size = context.buckets.size();
+        let (first, groups) =
+            (size.home_at(cursor.position) / GROUP_BUCKETS, size.primary().div_ceil(GROUP_BUCKETS));
+        let (mut next, mut swept) = (first, 0);
+        while next < groups.min(first + STEP_DEADLINES) && swept < STEP_BUCKETS {
             if is_complete || shard.deadlines.is_due(next, Tick::at(cursor.started_at)) {
                 let cause = |node: NodeRef<'_, V>| {
                     self.should_sweep(node).then(|| self.removal_cause(node))
@@ -216,7 +232,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             }
             next += 1;
         }
-        (next < groups).then_some(next)
+        size.start_of(next * GROUP_BUCKETS)
     }
 
     fn finish_sweep(&self, cursor: SweepCursor) {
@@ -254,7 +270,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             sweep.requested_at.take().is_some() | self.is_expiry_advanced.swap(false, Acquire);
         drop(sweep);
         let complete = is_complete.then(|| self.begin_sweep());
-        Some(SweepCursor { complete, started_at, shard: 0, group: 0 })
+        Some(SweepCursor { complete, started_at, shard: 0, position: 0 })
     }
 
     fn sweep(&self) -> MutexGuard<'_, SweepState> {

@@ -6,8 +6,7 @@ use std::thread;
 use weft_proto::id::KeyHash;
 
 use super::{StoreExt, hash_of, store};
-use crate::raw::SLOTS;
-use crate::shard::CHAIN_MAX;
+use crate::raw::{CHAIN_MAX, SLOTS};
 use crate::{EntryMeta, NotStored, Settings, Store, TimeSource};
 
 #[test]

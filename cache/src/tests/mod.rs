@@ -23,6 +23,7 @@ mod policy;
 mod push;
 mod reclaim;
 mod removal;
+mod resizing;
 mod stale;
 
 /// Convenience methods that use default metadata and clone values out of the store.

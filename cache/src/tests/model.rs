@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use weft_proto::id::KeyHash;
 use weft_proto::shards::{ShardSet, shard_of};
 
-use super::StoreExt;
+use super::{StoreExt, hash_of};
 use crate::fence::bucket;
 use crate::store::FREE_INTERVAL;
 use crate::{EntryMeta, Settings, Store, Ticket, TimeSource};
@@ -53,6 +53,8 @@ enum Step {
     Prefix(usize, usize),
     Clear,
     Sweep,
+    /// Stores and removes this many unrelated keys. The array grows, until a sweep shrinks it.
+    Crowd(u64),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -68,6 +70,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (key, 0_usize..3).prop_map(|(key, len)| Step::Prefix(key, len)),
         1 => Just(Step::Clear),
         2 => Just(Step::Sweep),
+        2 => (0..100_u64).prop_map(Step::Crowd),
     ]
 }
 
@@ -148,6 +151,13 @@ fn invalidate(store: &Store<u64>, step: &Step) -> Vec<Target> {
         Step::Sweep => {
             // Readers in concurrent tests can delay the end of a sweep, and so the next sweep.
             while store.housekeep() != FREE_INTERVAL {}
+            Vec::new()
+        }
+        &Step::Crowd(count) => {
+            // These share neither a fingerprint nor a fence bucket with the model's keys.
+            let hash = |number| KeyHash(0x7001_1000 << 32 | hash_of(number).0 >> 32);
+            (0..count).for_each(|number| store.put(hash(number), b"crowd", number));
+            (0..count).for_each(|number| store.remove(hash(number)));
             Vec::new()
         }
         Step::Begin(_) | Step::End(_) | Step::Write(_) => unreachable!("not an invalidation"),

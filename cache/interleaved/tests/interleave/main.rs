@@ -23,6 +23,7 @@ mod leases;
 mod memory;
 mod pushes;
 mod refreshes;
+mod resizing;
 mod restores;
 mod stale;
 mod sweeping;

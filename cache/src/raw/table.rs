@@ -1,0 +1,294 @@
+//! The bucket arrays of a store: one for each shard, sized for the entries that the shard holds.
+//!
+//! A hash has a fixed *position*, which is its primary bucket in an array of full size. A smaller
+//! array merges each run of `2^shift` positions into one bucket. Positions therefore order the
+//! entries in the same way at every size, and serve as the cursors of scans and sweeps.
+//!
+//! To resize a shard, its writer links the same nodes in a new array and publishes that. The old
+//! array never changes again, apart from its access marks. A reader that is still in it sees the
+//! shard as it was at that moment, which is within the lookup. The reader's guard keeps the array
+//! alive, and also its nodes, because those can only be retired later.
+
+use std::ops::Deref;
+use std::{iter, mem, ptr, slice};
+
+use super::bucket::{Bucket, SLOTS};
+use super::node::NodeRef;
+use super::zeroed::{NoMemory, Zeroed};
+use crate::sync::atomic::AtomicPtr;
+use crate::sync::atomic::Ordering::{Acquire, Release};
+use crate::sync::{Guard, INTERLEAVED, Mutex, PoisonError};
+
+/// Number of shards in a large store. Several times the number of concurrent writers, to keep
+/// contention low.
+pub(crate) const SHARDS_MAX: usize = if INTERLEAVED { 2 } else { 64 };
+/// Maximum length of a bucket chain. With random hashes, one chain in a billion needs more than
+/// three buckets. The limit keeps deliberately colliding keys from slowing down every lookup in the
+/// chain.
+pub(crate) const CHAIN_MAX: usize = 3;
+/// Primary buckets per overflow bucket. Provides somewhat more overflow buckets than evenly
+/// distributed hashes need.
+const OVERFLOW_DIVISOR: usize = 8;
+/// Additional overflow buckets for small arrays, but no more than one for each primary bucket.
+const OVERFLOW_EXTRA: usize = 4;
+/// The bits of an array's address that alignment leaves zero. They hold its shift.
+const SHIFT_MASK: usize = align_of::<Bucket<()>>() - 1;
+/// How many buckets ahead a resize prefetches the nodes, whose hashes it needs.
+const LOOKAHEAD: usize = 8;
+
+/// The bucket arrays of all shards.
+pub(crate) struct Table<V> {
+    /// The address and shift of each shard's array, in one word so that readers see both change.
+    current: [AtomicPtr<Bucket<V>>; SHARDS_MAX],
+    shard_mask: usize,
+    /// Number of positions per shard.
+    positions: usize,
+    arrays: Arrays<V>,
+}
+
+/// Owns the current array of each shard, and the nodes that it links.
+pub(crate) struct Arrays<V>(Mutex<Vec<Zeroed<Bucket<V>>>>);
+
+/// One array of a shard: its primary buckets, followed by its overflow buckets.
+pub(crate) struct Buckets<'g, V> {
+    all: &'g [Bucket<V>],
+    size: Size,
+}
+
+/// The size of an array.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Size {
+    positions: usize,
+    /// How often the array can still double.
+    shift: u32,
+}
+
+/// The location of an entry: a bucket index within the shard, and a slot.
+#[derive(Clone, Copy)]
+pub(crate) struct Location {
+    pub(crate) bucket: usize,
+    pub(crate) slot: usize,
+}
+
+impl Size {
+    /// Returns the smallest size with at least `primary` primary buckets, or else the full size.
+    pub(crate) fn with_primary(self, primary: usize) -> Self {
+        let last = self.positions - 1;
+        let shift = match primary {
+            0 | 1 => usize::BITS - last.leading_zeros(),
+            _ => (last / (primary - 1)).checked_ilog2().unwrap_or(0),
+        };
+        Self { shift, ..self }
+    }
+
+    #[inline]
+    pub(crate) const fn is_full(self) -> bool {
+        self.shift == 0
+    }
+
+    #[inline]
+    pub(crate) const fn primary(self) -> usize {
+        ((self.positions - 1) >> self.shift) + 1
+    }
+
+    #[inline]
+    fn buckets(self) -> usize {
+        let primary = self.primary();
+        primary + primary / OVERFLOW_DIVISOR + primary.min(OVERFLOW_EXTRA)
+    }
+
+    #[inline]
+    pub(crate) const fn position(self, hash: u64) -> usize {
+        // Multiply-shift range reduction of the lower 32 bits. The product is below `positions *
+        // 2^32`, so the result is below `positions`.
+        ((hash as u32 as u64 * self.positions as u64) >> u32::BITS) as usize
+    }
+
+    /// Returns the index of the hash's primary bucket.
+    #[inline]
+    pub(crate) const fn home(self, hash: u64) -> usize {
+        self.home_at(self.position(hash))
+    }
+
+    /// Returns the index of the primary bucket that has a position.
+    #[inline]
+    pub(crate) const fn home_at(self, position: usize) -> usize {
+        position >> self.shift
+    }
+
+    /// Returns the first position of a primary bucket, or `None` if the array ends before it.
+    pub(crate) fn start_of(self, home: usize) -> Option<usize> {
+        (home < self.primary()).then(|| home << self.shift)
+    }
+}
+
+impl<V> Table<V> {
+    /// Creates `shards` arrays of one primary bucket, which can grow to `positions` each.
+    pub(crate) fn new(shards: usize, positions: usize) -> Result<Self, NoMemory> {
+        assert!(shards.is_power_of_two() && shards <= SHARDS_MAX && positions > 0);
+        let size = Size { positions, shift: 0 }.with_primary(1);
+        let new_array = |_| Zeroed::<Bucket<V>>::new(size.buckets());
+        let arrays = (0..shards).map(new_array).collect::<Result<Vec<_>, _>>()?;
+        let word =
+            |shard: usize| arrays.get(shard).map_or(ptr::null_mut(), |array| tagged(array, size));
+        let current = std::array::from_fn(|shard| AtomicPtr::new(word(shard)));
+        Ok(Self { current, shard_mask: shards - 1, positions, arrays: Arrays(Mutex::new(arrays)) })
+    }
+
+    /// Takes the entries, so that another thread can free them, and leaves a minimal table.
+    pub(crate) fn take(&mut self) -> Option<Arrays<V>> {
+        let mut empty = Self::new(1, 1).ok()?;
+        mem::swap(self, &mut empty);
+        Some(empty.arrays)
+    }
+
+    pub(crate) const fn positions(&self) -> usize {
+        self.positions
+    }
+
+    /// Reduces `number` to the index of a shard.
+    #[inline]
+    pub(crate) const fn shard(&self, number: usize) -> usize {
+        // The constant spares callers a bounds check.
+        number & self.shard_mask & (SHARDS_MAX - 1)
+    }
+
+    #[inline]
+    fn load(&self, shard: usize) -> (*const Bucket<V>, Size) {
+        // Pairs with the Release store in `resize`.
+        let word = self.current[self.shard(shard)].load(Acquire);
+        let size = Size { positions: self.positions, shift: (word.addr() & SHIFT_MASK) as u32 };
+        (word.map_addr(|addr| addr & !SHIFT_MASK), size)
+    }
+
+    /// Returns the address of a hash's primary bucket, for prefetching.
+    #[inline]
+    pub(crate) fn address(&self, shard: usize, hash: u64) -> *const Bucket<V> {
+        let (base, size) = self.load(shard);
+        base.wrapping_add(size.home(hash))
+    }
+
+    /// Returns a shard's current array. A writer must call this after it has locked the shard.
+    #[inline]
+    pub(crate) fn buckets<'g>(&'g self, shard: usize, _guard: &'g Guard) -> Buckets<'g, V> {
+        let (base, size) = self.load(shard);
+        // SAFETY: The word was published with an array of this size. The array was current while
+        // the guard was held, and `resize` frees it only after that guard is dropped.
+        Buckets { all: unsafe { slice::from_raw_parts(base, size.buckets()) }, size }
+    }
+}
+
+impl<V: Send + Sync + 'static> Table<V> {
+    /// Replaces a shard's array with one of `size`, and calls `moved` for each of its entries.
+    ///
+    /// Returns the new array and the number of its overflow buckets in use. Returns `None`, and
+    /// changes nothing, if there is no memory or the entries do not fit. The caller must hold the
+    /// shard's lock, and must not change the old array afterwards.
+    pub(crate) fn resize<'g>(
+        &'g self,
+        shard: usize,
+        size: Size,
+        guard: &'g Guard,
+        mut moved: impl FnMut(NodeRef<'g, V>),
+    ) -> Option<(Buckets<'g, V>, usize)> {
+        assert_eq!(size.positions, self.positions, "invariant: the size is one of this table");
+        let (old, array) = (self.buckets(shard, guard), Zeroed::new(size.buckets()).ok()?);
+        let (new, mut overflow) = (Buckets { all: &array, size }, 0);
+        for (index, from) in old.iter().enumerate() {
+            old.get(index + LOOKAHEAD).into_iter().for_each(Bucket::prefetch_hashes);
+            for slot in 0..SLOTS {
+                let Some(node) = from.node(slot, guard) else { continue };
+                let to = new.free_slot(size.home(node.hash()), &mut overflow)?;
+                new[to.bucket].copy(to.slot, from, slot);
+                moved(node);
+            }
+        }
+        let mut arrays = self.arrays.0.lock().unwrap_or_else(PoisonError::into_inner);
+        self.current[shard].store(tagged(&array, size), Release);
+        let replaced = mem::replace(&mut arrays[shard], array);
+        drop(arrays);
+        // This frees no node, because only `Arrays` does that.
+        guard.defer_without_collecting(move || drop(replaced));
+        Some((self.buckets(shard, guard), overflow))
+    }
+}
+
+impl<V> Drop for Arrays<V> {
+    fn drop(&mut self) {
+        let arrays = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        arrays.iter_mut().flat_map(|array| array.iter_mut()).for_each(Bucket::free);
+    }
+}
+
+impl<'g, V> Buckets<'g, V> {
+    #[inline]
+    pub(crate) const fn size(&self) -> Size {
+        self.size
+    }
+
+    /// Returns the hash's primary bucket.
+    #[inline]
+    pub(crate) fn home(&self, hash: u64) -> &'g Bucket<V> {
+        // SAFETY: A position is below `positions`, so its home is below `primary`, and the array
+        // has at least that many buckets.
+        unsafe { self.all.get_unchecked(self.size.home(hash)) }
+    }
+
+    /// Returns the overflow bucket of `bucket`.
+    #[inline]
+    pub(crate) fn after(&self, bucket: &Bucket<V>) -> Option<&'g Bucket<V>> {
+        self.all.get(bucket.next()?)
+    }
+
+    /// Iterates over a primary bucket and its overflow buckets.
+    #[inline]
+    pub(crate) fn chain(&self, home: &'g Bucket<V>) -> impl Iterator<Item = &'g Bucket<V>> {
+        iter::successors(Some(home), |bucket| self.after(bucket))
+    }
+
+    /// Iterates over the buckets of at most `count` chains, from primary bucket `first` on.
+    pub(crate) fn chains(&self, first: usize, count: usize) -> impl Iterator<Item = &'g Bucket<V>> {
+        self.all[first..self.size.primary()].iter().take(count).flat_map(|home| self.chain(home))
+    }
+
+    /// Returns a free slot in the chain that starts at `home`, linking an overflow bucket if that
+    /// is necessary and possible. `overflow` counts the overflow buckets in use.
+    #[inline]
+    pub(crate) fn free_slot(&self, home: usize, overflow: &mut usize) -> Option<Location> {
+        match self.all[home].free_slots().next() {
+            Some(slot) => Some(Location { bucket: home, slot }),
+            None => self.free_overflow_slot(home, overflow),
+        }
+    }
+
+    #[cold]
+    fn free_overflow_slot(&self, home: usize, overflow: &mut usize) -> Option<Location> {
+        let (mut last, mut length) = (&self.all[home], 1);
+        while let Some(bucket) = last.next() {
+            (last, length) = (&self.all[bucket], length + 1);
+            if let Some(slot) = last.free_slots().next() {
+                return Some(Location { bucket, slot });
+            }
+        }
+        let next = self.size.primary() + *overflow;
+        (length < CHAIN_MAX && next < self.all.len()).then(|| {
+            *overflow += 1;
+            last.set_next(next);
+            Location { bucket: next, slot: 0 }
+        })
+    }
+}
+
+impl<'g, V> Deref for Buckets<'g, V> {
+    type Target = &'g [Bucket<V>];
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        &self.all
+    }
+}
+
+/// Packs the address and the shift of an array into one word.
+fn tagged<V>(array: &[Bucket<V>], size: Size) -> *mut Bucket<V> {
+    array.as_ptr().cast_mut().map_addr(|addr| addr | size.shift as usize)
+}

@@ -1,0 +1,75 @@
+//! Keeps the size of a shard's bucket array in proportion to its entries.
+//!
+//! An insertion doubles a crowded array, up to the size that the capacity needs. A sweep shrinks a
+//! sparse one. Either holds the shard's lock while it links every entry again, and evicts nothing.
+
+use super::{Probationer, Shard, TICK, WriteContext, find, sweep_deadline};
+use crate::deadlines::Deadlines;
+use crate::raw::{Location, Size, Table};
+
+/// Entries per primary bucket above which an array doubles. One bucket in 80 then has an overflow.
+const LOAD_MAX: usize = 3;
+/// An array shrinks once its entries would fill a smaller one to at most `1 / SLACK` of that load,
+/// so that a population must double before it undoes the work.
+const SLACK: usize = 2;
+
+impl<V: Send + Sync + 'static> Shard<V> {
+    /// Returns `true` if the array can double, and should.
+    ///
+    /// Overflow buckets stay linked when their entries leave, so turnover can use them up at any
+    /// load. Further collisions would then evict entries from a shard that is not full.
+    #[inline]
+    pub(crate) fn is_crowded(&self, context: &WriteContext<'_, V>) -> bool {
+        let size = context.buckets.size();
+        !size.is_full()
+            && (self.live > LOAD_MAX * size.primary()
+                || self.buckets_in_use(context) == context.buckets.len())
+    }
+
+    /// Resizes a crowded or sparse array, which ends the use of `context`. Returns `true` if it did.
+    ///
+    /// Without memory for a new array, the shard keeps the old one and evicts from full chains.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn fit(
+        &mut self,
+        (table, index): (&Table<V>, usize),
+        context: WriteContext<'_, V>,
+    ) -> bool {
+        let old = context.buckets.size();
+        let size = old.with_primary((self.live * SLACK).div_ceil(LOAD_MAX));
+        match self.is_crowded(&context) {
+            true => self.resize((table, index), context, old.with_primary(old.primary() + 1)),
+            false => size.primary() < old.primary() && self.resize((table, index), context, size),
+        }
+    }
+
+    fn resize(
+        &mut self,
+        (table, index): (&Table<V>, usize),
+        WriteContext { buckets: old, guard, .. }: WriteContext<'_, V>,
+        size: Size,
+    ) -> bool {
+        let mut deadlines = Deadlines::new();
+        let resized = table.resize(index, size, guard, |node| {
+            deadlines.lower(size.home(node.hash()), size.primary(), sweep_deadline(node));
+        });
+        let Some((new, overflow)) = resized else { return false };
+        (self.deadlines, self.overflow) = (deadlines, overflow);
+        let position = old.size().start_of(self.hand.bucket).unwrap_or(0);
+        self.hand = Location { bucket: size.home_at(position), slot: 0 };
+        // A weight limit can start probation long before the array has its full size.
+        self.probation.retain_mut(|queued| {
+            let found = queued
+                .slot(&old)
+                .and_then(|(bucket, slot)| bucket.node(slot, guard))
+                .and_then(|node| find(&new, node.hash(), node.key(), guard));
+            let Some((Location { bucket, slot }, _)) = found else { return false };
+            let time_and_slot = queued.time_and_slot & !(TICK - 1) | slot as u32;
+            let word = new[bucket].word(slot);
+            *queued = Probationer { word, bucket: bucket as u32, time_and_slot, ..*queued };
+            true
+        });
+        true
+    }
+}
