@@ -11,6 +11,7 @@
 #   clusters        brokers, sinks and locks on NATS and Redis clusters that lose a server
 #   compat          the files of all releases, and a rolling upgrade from the latest
 #   python          the Python package, also in real servers with PostgreSQL, and on MySQL
+#   counts          the instructions of a cache miss
 #   interpreters    the Python package on the oldest and the newest Python, with the newest MySQL
 #   sweeps          every fixed seed of the long sweeps, and the slow simulations
 #   clients         Redis clients and frameworks (root)
@@ -23,7 +24,7 @@
 #   systemd         the Debian package in a virtual machine with systemd as PID 1 (root)
 #   macos-limits    the basic tier with only 127.0.0.1 and a soft limit of 256 open files (root)
 #   interleavings   the cache under a test scheduler
-#   simulator       weft-sim's seeds, injected bugs and instruction limits
+#   simulator       weft-sim's seeds, injected bugs and instructions per received record
 #
 #   --no-root   omits the tests that need root, and says so
 #   --list      prints the names of the suites

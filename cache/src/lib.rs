@@ -18,7 +18,7 @@
 //! | `store` | The table: writes, lock-free lookups, multi-key operations and the sweep |
 //! | `flight` | Single-flight loading |
 //! | `fence`, `pattern` | Ordering of loads and invalidations; bulk invalidation |
-//! | `shard`, `ghost`, `deadlines` | Placement, eviction and the schedule of sweeps |
+//! | `shard`, `ghost`, `deadlines` | Placement, resizing, eviction and the schedule of sweeps |
 //! | `lease` | Leases, implemented as tags that expire |
 //! | `horizon`, `clock` | Freshness watermark for bounded staleness; time for expiry checks |
 //! | `settings`, `policy` | Configuration; per-key expiry settings |

@@ -1,24 +1,22 @@
 # shellcheck shell=bash
-# Counts the instructions of a weft-sim scenario under valgrind's callgrind.
+# Counts the instructions of one function under valgrind's callgrind.
 #
-# Uses $WEFT_SIM, or else the build of `scripts/test-simulator.sh scripted`. Limits are for that
-# build, whose assertions and overflow checks add about a fifth to a release build's count. They lie
-# about 2 % above the count, because the C library selects different routines on other processors.
+# Limits are for test builds, which have assertions and overflow checks. They lie about 2 % above
+# the count, because the C library selects different routines on other processors.
 
 repetitions=10000
 
-# count_instructions OPTION LABEL LIMIT FUNCTION SCENARIO...: prints the instructions of FUNCTION
+# count_instructions OPTION LABEL LIMIT FUNCTION COMMAND...: prints the instructions of FUNCTION
 # for each repetition, and fails above LIMIT. OPTION is the script's argument: none, or --profile.
 count_instructions() {
-  local option=$1 label=$2 limit=$3 function=$4 simulator=${WEFT_SIM:-target/debug/weft-sim} each
+  local option=$1 label=$2 limit=$3 function=$4 each
   [[ -z $option || $option == --profile ]] || { sed -n '2,6s/^# \{0,1\}//p' "$0" >&2; exit 2; }
   command -v valgrind > /dev/null || { echo "valgrind is not installed (apt-get install valgrind)" >&2; exit 2; }
-  [ -x "$simulator" ] || { echo "$simulator is missing; run scripts/test-simulator.sh scripted" >&2; exit 2; }
 
   out=$(mktemp -d)
   trap 'rm -rf "$out"' EXIT
   valgrind --tool=callgrind --callgrind-out-file="$out/profile" --toggle-collect="$function*" \
-    "$simulator" "${@:5}" "$repetitions" 2> "$out/said" || { cat "$out/said" >&2; exit 2; }
+    "${@:5}" "$repetitions" 2> "$out/said" || { cat "$out/said" >&2; exit 2; }
   each=$(($(sed -n 's/.*Collected : *//p' "$out/said") / repetitions))
   [ -z "$option" ] || callgrind_annotate --inclusive=yes "$out/profile"
   echo "$label: $each (at most $limit)"

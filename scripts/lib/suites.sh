@@ -118,6 +118,9 @@ build_interpreters() {
 }
 test_interpreters() { MYSQLD=mysql-9.6 step "interpreters" scripts/test-python.sh --python=3.10,3.14 test; }
 
+tools[counts]="valgrind"
+check_counts() { step "counts: instructions per miss" scripts/miss-cost.sh; }
+
 tools[sweeps]=""
 check_sweeps() { step "sweeps" scripts/test-sweeps.sh; }
 
@@ -164,7 +167,7 @@ build_benchmarks() {
   # Every package that has no other suite, so that a new one is tested by default.
   step "benchmarks: build" nextest_build benchmarks --workspace "${libraries[@]/--package/--exclude}" \
     "${server_libraries[@]/--package/--exclude}" \
-    --exclude=weft-{agent,bench-staleness,cache-interleaved,compat,demo,manual,mesh,sim,tidy} --tests
+    --exclude=weft-{agent,bench-miss,bench-staleness,cache-interleaved,compat,demo,manual,mesh,sim,tidy} --tests
 }
 test_benchmarks() { step "benchmarks" nextest_run benchmarks 'all()'; }
 
@@ -220,6 +223,5 @@ tools[simulator]="valgrind"
 check_simulator() {
   step "simulator: build and scripted tests" scripts/test-simulator.sh scripted
   step "simulator: instructions per received record" scripts/receiver-cost.sh
-  step "simulator: instructions per miss" scripts/miss-cost.sh
   step "simulator: seeds and injected bugs" scripts/test-simulator.sh seeds
 }

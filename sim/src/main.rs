@@ -5,7 +5,6 @@
 mod application;
 mod causal;
 mod chart;
-mod miss;
 mod operations;
 mod output;
 mod plants;
@@ -135,12 +134,6 @@ enum Command {
         #[arg(long, default_value_t = 10_000, value_name = "N")]
         records: u32,
     },
-    /// Load new keys into a full cache for profiling (see scripts/miss-cost.sh)
-    Miss {
-        /// Number of keys to load
-        #[arg(long, default_value_t = 10_000, value_name = "N")]
-        misses: u32,
-    },
 }
 
 fn plant(text: &str) -> Result<Plant, String> {
@@ -229,7 +222,6 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
             }
             return Ok(ExitCode::SUCCESS);
         }
-        Some(Command::Miss { misses }) => return miss::run(*misses).map(|()| ExitCode::SUCCESS),
         None => {}
     }
     let seeds = args.runs.seeds(args.plant.is_some())?;

@@ -82,8 +82,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// Sets the maximum number of entries, from 1 to 2^31. Defaults to 1,000,000.
     ///
     /// Entries that have not been used recently are evicted to make room, and a few percent may be
-    /// evicted before the cache is completely full. The hash table reserves 26 bytes of address
-    /// space per entry, but consumes memory only as it fills.
+    /// evicted before the cache is completely full. The hash table grows and shrinks with the
+    /// entries, so unused capacity costs nothing.
     #[doc(alias = "max_capacity")]
     pub fn capacity(mut self, entries: usize) -> Self {
         self.config.capacity = Some(entries);

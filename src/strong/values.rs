@@ -164,7 +164,9 @@ impl<V: Clone + Send + Sync + 'static> StrongBuilder<V> {
             ..Settings::new(inbox.time.clone())
         };
         let cache = LeasedCache::new(settings).map_err(|_| {
-            Error::Full(format!("no memory to cache {capacity} leased reads; lower the capacity"))
+            Error::Full(format!(
+                "no memory to cache {capacity} leased reads; raise the memory limit"
+            ))
         })?;
         let input = Input::Subscribe(self.namespace.clone(), cache.subscriber());
         Ok(Leased { cache, subscription: inbox.start(input)? })

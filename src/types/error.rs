@@ -391,10 +391,10 @@ pub enum CacheError {
         /// The maximum capacity.
         max: usize,
     },
-    /// The hash table for the requested capacity could not be allocated.
-    #[error("cannot allocate {bytes} bytes for the cache's table; lower the capacity")]
+    /// The cache's fixed tables could not be allocated.
+    #[error("cannot allocate {bytes} bytes for the cache's tables; raise the memory limit")]
     Memory {
-        /// The requested address space in bytes. Only the used part would have consumed memory.
+        /// The requested address space in bytes.
         bytes: usize,
     },
     /// The jitter is not between 0 and 1.

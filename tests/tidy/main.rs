@@ -497,9 +497,15 @@ fn strong_is_layered() {
 
 #[test]
 fn tools_have_no_import_cycles() {
-    let graphs =
-        ["agent/demo/src", "sim/src", "bench/src", "bench/staleness/src", "bench/strong/src"]
-            .map(|root| Graph::new(&source::read(&[root]), root));
+    let graphs = [
+        "agent/demo/src",
+        "sim/src",
+        "bench/src",
+        "bench/miss/src",
+        "bench/staleness/src",
+        "bench/strong/src",
+    ]
+    .map(|root| Graph::new(&source::read(&[root]), root));
     assert_none(graphs.iter().flat_map(layers::check_cycles));
 }
 

@@ -171,10 +171,6 @@ impl<V> Bucket<V> {
         Word(self.slots[slot].load(Relaxed).addr())
     }
 
-    pub(crate) fn is_free(&self, slot: usize) -> bool {
-        self.word(slot).0 == 0
-    }
-
     /// Stores a node in a slot and returns the previous one.
     pub(crate) fn set(
         &self,
@@ -225,10 +221,6 @@ impl<V> Bucket<V> {
     /// Frees all nodes in the bucket. Must be called only when the table is being dropped.
     pub(super) fn free(&mut self) {
         for slot in 0..SLOTS {
-            // Check first, to avoid writing to pages that were never used.
-            if self.is_free(slot) {
-                continue;
-            }
             let Some(retired) = self.take(slot) else { continue };
             // SAFETY: The table is being dropped and is not borrowed, so no reader can hold a node
             // that was still linked.

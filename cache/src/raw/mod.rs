@@ -10,7 +10,7 @@
 //! | `node` | One entry in one allocation: header, value, key and tags |
 //! | `bucket` | One cache line: seven slots, access marks and an overflow link |
 //! | `table` | Each shard's array of buckets, and its replacement by one of another size |
-//! | `zeroed` | Lazily committed memory for tables |
+//! | `zeroed` | Zeroed memory for tables, committed lazily if it is large |
 //! | `retired` | Deferred reclamation of unlinked nodes |
 //! | `freeing` | Incremental freeing of reclaimed nodes by writers |
 //! | `prefetch` | Cache prefetch hints |

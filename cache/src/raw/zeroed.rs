@@ -95,7 +95,7 @@ impl<T: Zeroable> Zeroed<T> {
             // Where supported, do not reserve swap for pages that may never be written.
             let mut mapped =
                 MmapOptions::new().len(bytes).no_reserve_swap().map_anon().map_err(|_| error)?;
-            // With huge pages, the first entry in each range of half a million could commit 2 MB.
+            // With huge pages, the first write to a sparse table could commit 2 MB.
             #[cfg(target_os = "linux")]
             let _ = mapped.advise(memmap2::Advice::NoHugePage);
             let base = NonNull::new(mapped.as_mut_ptr()).ok_or(error)?;

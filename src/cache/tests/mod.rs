@@ -219,16 +219,33 @@ fn memory_use_is_proportional_to_contents() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[test]
-fn maximum_capacity_is_allocated_lazily_or_rejected() {
+fn memory_per_entry_is_small_at_the_default_capacity() {
+    const ENTRIES: usize = 10_000;
     let fixture = Fixture::standalone();
-    match fixture.builder("users").capacity(1 << 31).build() {
-        Ok(users) => {
-            assert!(users.reserve("ann").fill(1));
-            assert_eq!(users.get("ann"), Some(1));
+    let fill = |name, entries| {
+        let cache = fixture.builder(name).time_to_live(Duration::from_secs(3_600)).build().unwrap();
+        for number in 0..entries {
+            // A write also stamps the fence, whose pages a load would leave untouched.
+            let write = cache.begin_write(format!("user/{number:019}")).try_now().unwrap();
+            assert_eq!(write.insert(number), Written::Stored);
         }
-        Err(error) => assert!(matches!(error, CacheError::Memory { .. }), "{error}"),
-    }
+        cache
+    };
+    // The first cache pages in the code.
+    let _first = fill("first", 500);
+    let before = resident_kb();
+    let cache = fill("users", ENTRIES);
+    let each = resident_kb().saturating_sub(before) * 1_024 / ENTRIES;
+    assert!(each <= 200, "{each} bytes for each of {} entries", cache.len());
+}
+
+#[test]
+fn maximum_capacity_is_not_allocated_in_advance() {
+    let users = Fixture::standalone().builder("users").capacity(1 << 31).build().unwrap();
+    assert!(users.reserve("ann").fill(1));
+    assert_eq!(users.get("ann"), Some(1));
 }
 
 #[test]

@@ -1,16 +1,19 @@
-//! `weft-sim miss`: cache misses, whose instructions `scripts/miss-cost.sh` counts.
+//! Cache misses, whose instructions `scripts/miss-cost.sh` counts.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use pollster::block_on;
 use weft::{Cache, Mesh};
 
 /// Large enough for ordinary reclamation. Writers to a smaller cache free memory more eagerly.
 const CAPACITY: u32 = 20_000;
 
-/// Fills a cache until it evicts steadily, and then loads `misses` further keys.
-pub(crate) fn run(misses: u32) -> anyhow::Result<()> {
+/// Fills a cache until it evicts steadily, and then loads as many further keys as the argument says.
+fn main() -> anyhow::Result<()> {
+    let misses = std::env::args().nth(1).and_then(|misses| misses.parse().ok());
+    let misses: u32 = misses.context("expected the number of misses as the only argument")?;
     let mesh = block_on(Mesh::standalone("miss").start())?;
     let builder = mesh.cache_builder("users").capacity(CAPACITY as usize);
     let cache = builder.time_to_live(Duration::from_secs(3_600)).build()?;
