@@ -55,6 +55,12 @@ pub(crate) struct Buckets<'g, V> {
     size: Size,
 }
 
+/// A bucket, and the overflow buckets that follow it.
+pub(crate) struct Chain<'g, V> {
+    bucket: &'g Bucket<V>,
+    array: &'g [Bucket<V>],
+}
+
 /// The size of an array.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Size {
@@ -226,29 +232,18 @@ impl<'g, V> Buckets<'g, V> {
         self.size
     }
 
-    /// Returns the hash's primary bucket.
+    /// Returns the chain of a hash.
     #[inline]
-    pub(crate) fn home(&self, hash: u64) -> &'g Bucket<V> {
+    pub(crate) fn chain(&self, hash: u64) -> Chain<'g, V> {
         // SAFETY: A position is below `positions`, so its home is below `primary`, and the array
         // has at least that many buckets.
-        unsafe { self.all.get_unchecked(self.size.home(hash)) }
-    }
-
-    /// Returns the overflow bucket of `bucket`.
-    #[inline]
-    pub(crate) fn after(&self, bucket: &Bucket<V>) -> Option<&'g Bucket<V>> {
-        self.all.get(bucket.next()?)
-    }
-
-    /// Iterates over a primary bucket and its overflow buckets.
-    #[inline]
-    pub(crate) fn chain(&self, home: &'g Bucket<V>) -> impl Iterator<Item = &'g Bucket<V>> {
-        iter::successors(Some(home), |bucket| self.after(bucket))
+        Chain { bucket: unsafe { self.all.get_unchecked(self.size.home(hash)) }, array: self.all }
     }
 
     /// Iterates over the buckets of at most `count` chains, from primary bucket `first` on.
     pub(crate) fn chains(&self, first: usize, count: usize) -> impl Iterator<Item = &'g Bucket<V>> {
-        self.all[first..self.size.primary()].iter().take(count).flat_map(|home| self.chain(home))
+        let homes = self.all[first..self.size.primary()].iter().take(count);
+        homes.flat_map(|bucket| Chain { bucket, array: self.all }.buckets())
     }
 
     /// Returns a free slot in the chain that starts at `home`, linking an overflow bucket if that
@@ -276,6 +271,26 @@ impl<'g, V> Buckets<'g, V> {
             last.set_next(next);
             Location { bucket: next, slot: 0 }
         })
+    }
+}
+
+impl<'g, V> Chain<'g, V> {
+    #[inline]
+    pub(crate) const fn first(&self) -> &'g Bucket<V> {
+        self.bucket
+    }
+
+    /// Returns the chain without its first bucket.
+    #[inline]
+    pub(crate) fn rest(&self) -> Option<Self> {
+        // SAFETY: Only `free_overflow_slot` writes links, and checks them against the array. A
+        // bounds check here would make every hit compute the array's length.
+        Some(Self { bucket: unsafe { self.array.get_unchecked(self.bucket.next()?) }, ..*self })
+    }
+
+    #[inline]
+    pub(crate) fn buckets(self) -> impl Iterator<Item = &'g Bucket<V>> {
+        iter::successors(Some(self), Self::rest).map(|chain| chain.bucket)
     }
 }
 

@@ -258,7 +258,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
     #[inline]
     pub(super) fn remove(&mut self, context: &WriteContext<'_, V>, hash: u64) {
         let fingerprint = Fingerprint::from_hash(hash);
-        for bucket in context.buckets.chain(context.buckets.home(hash)) {
+        for bucket in context.buckets.chain(hash).buckets() {
             for slot in bucket.matching(fingerprint) {
                 let is_other = context.is_exact
                     && bucket.node(slot, context.guard).is_some_and(|node| node.hash() != hash);
@@ -278,7 +278,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         mut visit: impl FnMut(NodeRef<'g, V>),
     ) {
         let fingerprint = Fingerprint::from_hash(hash);
-        for bucket in context.buckets.chain(context.buckets.home(hash)) {
+        for bucket in context.buckets.chain(hash).buckets() {
             let candidates = (0..SLOTS)
                 .filter_map(|slot| bucket.node_matching(slot, fingerprint, context.guard));
             candidates.filter(|node| node.hash() == hash).for_each(&mut visit);

@@ -148,9 +148,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<(&'g Bucket<V>, usize, NodeRef<'g, V>)> {
-        let buckets = self.buckets_of(hash, guard);
-        let (fingerprint, mut bucket) = (Fingerprint::from_hash(hash.0), buckets.home(hash.0));
+        let fingerprint = Fingerprint::from_hash(hash.0);
+        let mut chain = self.table.buckets(self.shard_of(hash), guard).chain(hash.0);
         loop {
+            let bucket = chain.first();
             if let Some((slot, node)) = bucket.any_matching(fingerprint, guard) {
                 node.prefetch_key_end(key.len());
                 if keys_equal(node.key(), key) {
@@ -160,7 +161,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                     return Some((bucket, slot, node));
                 }
             }
-            bucket = buckets.after(bucket)?;
+            chain = chain.rest()?;
         }
     }
 

@@ -45,7 +45,7 @@ use crate::fence::{self, ChangedKeys, Fence, SEQ_STEP, Ticket, Unattached};
 use crate::lease::{LeaseRefused, Leases, is_lease};
 use crate::pattern::Pattern;
 use crate::policy::{KeyPolicy, Policies, Times};
-use crate::raw::{Buckets, FreeLists, Garbage, Header, NoMemory, OwnedNode, Table};
+use crate::raw::{FreeLists, Garbage, Header, NoMemory, OwnedNode, Table};
 use crate::settings::{CAPACITY_MAX, Settings};
 use crate::shard::{ENTRIES_PER_BUCKET, Search, Shard, Weight, WriteContext, shards_for};
 use crate::stats::{CacheStats, LoadCounters};
@@ -719,12 +719,6 @@ impl<V: Send + Sync + 'static> Store<V> {
     #[inline]
     fn shard_of(&self, hash: KeyHash) -> usize {
         self.table.shard(fence::bucket(hash))
-    }
-
-    /// Returns the current array of the hash's shard, for a reader.
-    #[inline]
-    fn buckets_of<'g>(&'g self, hash: KeyHash, guard: &'g Guard) -> Buckets<'g, V> {
-        self.table.buckets(fence::bucket(hash), guard)
     }
 
     fn capacity(&self) -> usize {
