@@ -116,25 +116,24 @@ fn probation_survives_growth_under_a_weight_limit() {
 
 #[test]
 fn scan_visits_each_lasting_entry_once_across_resizes() {
-    const LASTING: u64 = 500;
-    for case in 0..8 {
+    // With few lasting entries, one bucket of the small array spans several steps of the large one.
+    for (lasting, period) in [(20, 3), (20, 7), (20, 21), (500, 1), (500, 2), (500, 5)] {
         let (_, store) = store_with_clock(DEFAULT_CAPACITY);
-        put_all(&store, 0..LASTING);
-        let (mut seen, mut cursor, mut step) = (Vec::new(), Some(0), case % 2);
+        put_all(&store, 0..lasting);
+        let (mut seen, mut cursor, mut step) = (Vec::new(), Some(0), 0);
         while let Some(from) = cursor.filter(|&from| from < store.scan_end() / 64) {
-            // Alternates between a large array and a small one.
-            if step % 2 == 0 {
-                put_all(&store, LASTING..LASTING * (2 << (case / 2)));
-            } else {
-                (LASTING..16 * LASTING).for_each(|number| store.remove(in_one_shard(number)));
+            if step % (2 * period) == 0 {
+                put_all(&store, lasting..8_000);
+            } else if step % period == 0 {
+                (lasting..8_000).for_each(|number| store.remove(in_one_shard(number)));
                 sweep(&store);
             }
             cursor = store.scan(from, |entry| seen.push(*entry.value()));
             step += 1;
         }
-        seen.retain(|&number| number < LASTING);
+        seen.retain(|&number| number < lasting);
         seen.sort_unstable();
-        assert_eq!(seen, Vec::from_iter(0..LASTING), "case {case}");
+        assert_eq!(seen, Vec::from_iter(0..lasting), "resized every {period} steps");
     }
 }
 
@@ -178,7 +177,7 @@ fn refused_allocation_leaves_fewer_entries_until_memory_returns() {
 }
 
 #[test]
-fn colliding_keys_do_not_stall_a_sweep() {
+fn colliding_keys_survive_growth_and_sweeps() {
     // Twelve chains of eight keys use every overflow bucket of an array with 64 primary ones.
     let (_, store) = store_with_clock(1_024);
     for number in 0..96 {
