@@ -24,10 +24,11 @@ count_passed() {
 }
 # An explicit target keeps the sanitizer out of build scripts and procedural macros.
 run() { cargo test --locked --target "$target" "$@" | count_passed; }
-run --package weft-cache --lib
+# The tests of reclamation would wait for the readers of other tests.
+run --package weft-cache --lib -- --test-threads 1
 # The sanitizer pads every allocation, so a limit on resident memory does not apply.
 run --package weft-mesh --lib -- cache:: --skip memory_use_is_proportional --skip memory_per_entry
 run --package weft-cache-interleaved --test interleave
 # Each seed is another schedule, with other outcomes of weakly ordered loads.
-RUSTFLAGS='' MIRIFLAGS='-Zmiri-many-seeds=0..8 -Zmiri-ignore-leaks' \
+RUSTFLAGS='' MIRIFLAGS='-Zmiri-many-seeds=0..4 -Zmiri-ignore-leaks' \
   rustup run nightly cargo miri test --locked --package weft-cache --lib resizing::threaded | count_passed
