@@ -66,7 +66,8 @@ const ACCESSES_QUICK: usize = 60_000;
 ///   bytes_per_entry   {contender: bytes}
 ///   own_costs         "cache_us": creating a cache; "tag_us", "prefix_us": an invalidation that
 ///                     matches no entry; "million_us": invalidating a million entries by tag, by
-///                     prefix and by pattern; "write_p99_us": a write in a mesh
+///                     prefix and by pattern; "write_p99_us": a write in a mesh;
+///                     "growth_pause_us": the longest insertion into a growing table
 ///   hit_ratio         {"TRACE@SIZE%": {contender: hits per access, "optimum": best possible}}
 ///   hit_ratio_mean    mean hit ratio for each size
 ///   hit_ratio_detail  hit ratios with each contender's final entry count
@@ -227,7 +228,7 @@ fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results
         let rounds = config.rounds.min(weft_ops::ROUNDS_MAX);
         let progress = RefCell::new(Progress::new(5 * rounds));
         let step = |label: &str| progress.borrow_mut().step(&format!("own_costs {label}"));
-        results.costs = Some(weft_ops::measure(rounds, &step)?);
+        results.costs = Some(weft_ops::measure((rounds, options.keys()), &step)?);
     }
     measure_speed(options, &config, &mut results)?;
     if options.is_selected(Scenario::HitRatio) {

@@ -1,11 +1,11 @@
 //! Cost of Weft-specific operations: creating a cache, invalidating a tag or prefix that matches no
-//! entry, invalidating a million entries at once, and writing in a mesh.
+//! entry, invalidating a million entries at once, writing in a mesh, and growing a table.
 //!
 //! Results are microseconds per call, as medians over rounds.
 
 use std::time::Instant;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde::Serialize;
 use tokio::runtime::Builder;
 use weft::{Cache, EntryOptions, Mesh, PublishError};
@@ -43,10 +43,16 @@ pub(crate) struct WeftOpCosts {
     pub(crate) million_us: [f64; 3],
     /// The p99 of `begin_write` and `insert` together, on a peer of an encrypted mesh of two.
     pub(crate) write_p99_us: f64,
+    /// The longest insertion while a cache grows to ten million entries, measured once.
+    pub(crate) growth_pause_us: f64,
 }
 
-/// Measures each operation once per round and returns the medians.
-pub(crate) fn measure(rounds: usize, step: &dyn Fn(&str)) -> anyhow::Result<WeftOpCosts> {
+/// Measures each operation once per round and returns the medians. A table grows to ten times
+/// `keys`.
+pub(crate) fn measure(
+    (rounds, keys): (usize, usize),
+    step: &dyn Fn(&str),
+) -> anyhow::Result<WeftOpCosts> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("cannot start Weft")?;
     let (mut caches, mut tags, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
@@ -83,6 +89,7 @@ pub(crate) fn measure(rounds: usize, step: &dyn Fn(&str)) -> anyhow::Result<Weft
         prefix_us: median_of(&prefixes)?,
         million_us: [median_of(tag)?, median_of(prefix)?, median_of(pattern)?],
         write_p99_us: median_of(&writes)?,
+        growth_pause_us: time_growth(&mesh, 10 * keys)?,
     })
 }
 
@@ -103,6 +110,20 @@ fn time_cache_creation(mesh: &Mesh, round: usize, count: usize) -> anyhow::Resul
     let micros = start.elapsed().as_secs_f64() * 1e6;
     drop(caches?);
     Ok(micros / count as f64)
+}
+
+/// Fills a cache with `entries` entries. Returns the longest insertion, in microseconds.
+fn time_growth(mesh: &Mesh, entries: usize) -> anyhow::Result<f64> {
+    // With this capacity the table doubles just before the end, which is the worst case.
+    let cache = mesh.cache_builder("growing").capacity(10 * entries).build()?;
+    let insert = |number| {
+        let start = Instant::now();
+        cache.reserve(usize::to_le_bytes(number)).fill(number);
+        start.elapsed()
+    };
+    let longest = (0..entries).map(insert).max().context("no entries were inserted")?;
+    ensure!(cache.len() == entries, "the cache kept {} of {entries} entries", cache.len());
+    Ok(longest.as_secs_f64() * 1e6)
 }
 
 /// Writes to a cache in a new mesh. Returns the p99 of the caller's time, in microseconds.
@@ -158,6 +179,7 @@ mod tests {
         let runtime = Builder::new_current_thread().build().expect("build runtime");
         let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).expect("start mesh");
         assert!(time_cache_creation(&mesh, 0, 10).expect("create caches") > 0.0);
+        assert!(time_growth(&mesh, 1_000).expect("grow a cache") > 0.0);
         let cache = mesh.cache("tagged").expect("create cache");
         let remaining = || (0..1_000).filter(|&number| cache.get(key(number)).is_some()).count();
         fill(&cache, 1_000);

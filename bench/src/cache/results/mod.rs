@@ -121,9 +121,8 @@ impl Results {
                 writeln!(text, "  {name:<16}{bytes:>8.1}   {resident} entries").ok();
             }
         }
-        if let Some(WeftOpCosts { cache_us, tag_us, prefix_us, million_us, write_p99_us }) =
-            self.costs
-        {
+        if let Some(costs) = self.costs {
+            let WeftOpCosts { cache_us, tag_us, prefix_us, million_us, write_p99_us, .. } = costs;
             writeln!(text, "\n{}", Scenario::OwnCosts.title()).ok();
             writeln!(text, "  {cache_us:>8.2}   create a cache").ok();
             writeln!(text, "  {tag_us:>8.2}   invalidate a tag that matches no entry").ok();
@@ -132,6 +131,12 @@ impl Results {
                 writeln!(text, "  {us:>8.2}   invalidate a million entries by one {selector}").ok();
             }
             writeln!(text, "  {write_p99_us:>8.2}   write in a mesh, p99").ok();
+            writeln!(
+                text,
+                "  {:>8.0}   longest insertion into a growing table",
+                costs.growth_pause_us
+            )
+            .ok();
         }
         for percent in self.percents() {
             self.hit_table(&mut text, percent);

@@ -71,6 +71,7 @@ fn results(weft: Row) -> Results {
             prefix_us: 4.0,
             million_us: [5.0; 3],
             write_p99_us: 1_200.0,
+            growth_pause_us: 9_000.0,
         }),
         idle_percent: Estimate::of([0.25, 0.75, 1.0]),
         hits: vec![replay(0.38)],
