@@ -31,6 +31,10 @@ pub(crate) enum Bug {
     TrustsOldNames,
     /// A peer looks for others only on the ports that the node retries.
     SkipsSweep,
+    /// A record does not close the queued run of keys, so later keys join that run.
+    LeavesRunOpen,
+    /// Records stay queued until the end of a pause although a caller waits for them.
+    HoldsAwaited,
 
     // In replicas.
     /// Adds unrecoverable records to the causal context.

@@ -6,6 +6,7 @@
 
 mod ack_waits;
 mod apply;
+mod gathering;
 mod overtakers;
 mod requests;
 mod token_waits;
@@ -18,20 +19,22 @@ use std::sync::Arc;
 
 use weft_cache::BootTime;
 use weft_proto::event::{Arrival, Flush, FlushReason, Output, Via};
-use weft_proto::id::{KeyHasher, Namespace};
+use weft_proto::id::{KeyHash, KeyHasher, Namespace};
 use weft_proto::member::{MemberEvent, MemberState};
 use weft_proto::node::{Destination, Node};
 use weft_proto::time::{Instant, Now};
 use weft_proto::wire::batch::TextPool;
 use weft_proto::wire::note::Priority;
-use weft_proto::wire::record::RecordKind;
+use weft_proto::wire::record::{Record, RecordKind};
 
+pub(crate) use self::gathering::Carrier;
+use self::gathering::Gathering;
 use self::overtakers::Overtakers;
 use self::requests::Requests;
 use self::traced_keys::TracedKeys;
 use crate::bugs::{Bug, Bugs};
 use crate::mailbox::KnownMember;
-use crate::publish::{PublishQueue, Published, WRITE_DRAIN_TIMEOUT};
+use crate::publish::{Entry, PublishQueue, Published, WRITE_DRAIN_TIMEOUT, WakeFor};
 use crate::registry::{Discovery, KeyRequestExchange, Registry};
 use crate::rpc::serve_tokens;
 use crate::services::{ServiceTables, Services};
@@ -91,10 +94,7 @@ pub(crate) struct Peer {
     pub(crate) services: Services,
     /// Whether the services' writers may use the send window before the publish queue does.
     writers_go_first: bool,
-    /// Set by the driver to leave records of normal priority in the publish queue.
-    pub(crate) is_gathering: bool,
-    /// The number of keys taken from the publish queue in the last iteration.
-    pub(crate) dequeued: usize,
+    pub(crate) gathering: Gathering,
     discovery: Discovery,
     key_requests: KeyRequestExchange,
     pub(crate) traced_keys: TracedKeys,
@@ -124,8 +124,7 @@ impl Peer {
             hasher: node.config().cluster.key_hasher(),
             services: Services::new(tables, &node),
             writers_go_first: false,
-            is_gathering: false,
-            dequeued: 0,
+            gathering: Gathering::default(),
             discovery: Discovery::default(),
             key_requests: KeyRequestExchange::default(),
             traced_keys: TracedKeys::default(),
@@ -221,7 +220,7 @@ impl Peer {
 
     /// Returns the time at which the next timer is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        // Queued records wait for the send window to open, which needs no timer.
+        // Records that wait for the send window to open need no timer.
         let writes = self.queue.writes();
         let writes = self.leave_deadline.filter(|_| writes > 0 && self.queue.in_use() == writes);
         let unqueued =
@@ -229,6 +228,7 @@ impl Peer {
         let due = [
             self.node.poll_timeout(),
             self.requests.deadline(),
+            self.gathering.deadline(),
             self.services.deadline(),
             self.traced_keys.deadline(),
             self.registry.next_repeat().map(Instant::from_nanos),
@@ -236,6 +236,16 @@ impl Peer {
             unqueued,
         ];
         due.into_iter().flatten().min()
+    }
+
+    /// Returns `true` if the driver may sleep. See [`PublishQueue::prepare_sleep`].
+    #[must_use]
+    pub(crate) fn prepare_sleep(&self) -> bool {
+        self.queue.prepare_sleep(|priority| match priority {
+            _ if !self.node.has_room_for(priority) => WakeFor::Nothing,
+            Priority::Normal if self.gathering.deadline().is_some() => WakeFor::Due,
+            _ => WakeFor::Any,
+        })
     }
 
     fn receive(&mut self, now: Now, driver: &mut impl Driver) {
@@ -279,40 +289,10 @@ impl Peer {
         self.publish_batch(now);
         let published = |is_last| self.requests.on_fragment_published(is_last);
         self.services.publish_fragments(&mut self.node, now, published);
-        self.dequeued = 0;
-        let queue = Arc::clone(&self.queue);
-        let mut drain = queue.drain();
-        for _ in 0..RECORDS_PER_STEP {
-            let can_publish = |priority| {
-                let is_urgent = priority == Priority::High;
-                self.node.has_room_for(priority)
-                    && (is_urgent || !self.is_gathering && self.services.has_capacity())
-            };
-            let Some(record) = drain.pop(can_publish) else {
-                break;
-            };
-            let (priority, keys) = (record.priority(), record.keys());
-            self.dequeued += keys;
-            if record.kind == RecordKind::Value {
-                match self.services.publish(&mut self.node, now, record) {
-                    Published::Records(count) => {
-                        self.dequeued += count.saturating_sub(1);
-                        self.requests.on_dequeued(priority, count);
-                    }
-                    Published::Fragments => self.requests.on_dequeued_fragmented(priority),
-                    Published::Batch => self.publish_batch(now),
-                }
-                continue;
-            }
-            if record.others.is_empty() {
-                self.node.publish(now, &record.record());
-            } else {
-                self.node.publish_group(now, &record.records());
-            }
-            self.requests.on_dequeued(priority, keys);
-            drain.finish(record);
+        let is_gathering = self.is_gathering(now.at);
+        if self.queue.len() > 0 {
+            self.drain_queue(now, is_gathering);
         }
-        drop(drain);
         let is_done = |deadline| {
             self.queue.is_done(self.has_covered_writes)
                 && (has_expired(deadline) || !self.services.has_unqueued_records())
@@ -323,6 +303,57 @@ impl Peer {
             self.node.set_silent_seeds(self.discovery.has_silent_seeds());
             self.node.leave(now);
         }
+    }
+
+    /// Publishes queued records, and then decides whether the next ones gather.
+    fn drain_queue(&mut self, now: Now, is_gathering: bool) {
+        let (queue, before) = (Arc::clone(&self.queue), self.requests.numbered());
+        let (mut drain, mut taken) = (queue.drain(), 0);
+        while taken < RECORDS_PER_STEP {
+            let can_publish = |priority| {
+                self.node.has_room_for(priority)
+                    && (priority == Priority::High || !is_gathering && self.services.has_capacity())
+            };
+            let Some(Entry { record, run }) = drain.pop(can_publish) else {
+                break;
+            };
+            taken += 1 + run.len();
+            let priority = record.priority();
+            if record.kind == RecordKind::Value {
+                match self.services.publish(&mut self.node, now, record) {
+                    Published::Records(count) => self.requests.on_dequeued(priority, count),
+                    Published::Fragments => self.requests.on_dequeued_fragmented(priority),
+                    Published::Batch => self.publish_batch(now),
+                }
+                continue;
+            }
+            let first = record.record();
+            if record.others.is_empty() {
+                self.node.publish(now, &first);
+            } else {
+                self.node.publish_group(now, &record.records());
+            }
+            self.requests.on_dequeued(priority, record.keys());
+            for hash in run {
+                self.node.publish(now, &Record { hash: KeyHash(hash), ..first });
+                self.requests.on_dequeued(priority, 1);
+            }
+            drain.finish(record);
+        }
+        // The cast cannot truncate the records of one iteration.
+        if let records @ 1.. = (self.requests.numbered() - before) as usize {
+            self.gathering.on_published(now.at, records, queue.len());
+            // Records that are awaited may remain.
+            self.is_gathering(now.at);
+        }
+    }
+
+    /// Returns `true` if records of normal priority must stay queued for now.
+    fn is_gathering(&mut self, now: Instant) -> bool {
+        self.gathering.poll(now, || {
+            let is_awaited = self.leave_deadline.is_some() || self.requests.awaits_records();
+            self.queue.has_due() || is_awaited && !Bug::HoldsAwaited.is(self.bugs)
+        })
     }
 
     /// Continues the open batch of replicated writes, if there is one.

@@ -135,6 +135,17 @@ impl Requests {
         self.deferred.iter_mut().for_each(|queue| queue.mark_ready(&published, self.numbered));
     }
 
+    /// Returns the sequence numbers that the accounted records have used.
+    pub(crate) const fn numbered(&self) -> u64 {
+        self.numbered
+    }
+
+    /// Returns `true` if a request waits for records of normal priority to be published.
+    pub(crate) const fn awaits_records(&self) -> bool {
+        let queue = &self.deferred[Priority::Normal as usize];
+        queue.ready < queue.entries.len()
+    }
+
     /// Returns `true` if [`serve`](Self::serve) has nothing to do.
     pub(crate) fn is_idle(&self) -> bool {
         self.deferred.iter().all(|queue| queue.entries.is_empty())

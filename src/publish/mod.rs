@@ -16,6 +16,7 @@ pub use self::entry_options::EntryOptions;
 pub(crate) use self::outcome::{Published, WriteOutcome};
 pub(crate) use self::publisher::{FeedQueue, Membership, Publisher};
 pub(crate) use self::queue::{
-    CapacityWait, Outgoing, PublishQueue, Slots, WRITE_DRAIN_TIMEOUT, WriteSlot,
+    CapacityWait, Entry, Outgoing, PublishQueue, RUN_KEYS_MAX, Slots, WRITE_DRAIN_TIMEOUT, WakeFor,
+    WriteSlot,
 };
 pub(crate) use self::riders::{RIDER_BYTES_MAX, Riders};

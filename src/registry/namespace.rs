@@ -29,8 +29,14 @@ impl NamespaceRef {
 
     /// Returns the record that invalidates a key.
     pub(crate) fn record(&self, hash: KeyHash, key: &[u8], requests: &KeyRequests) -> Outgoing {
-        let text = (self.carries_keys || requests.covers(&self.name)).then_some(key);
-        Outgoing { hash, ..self.broad_record(RecordKind::Key, text) }
+        let text = self.sends_keys(requests).then(|| key.into());
+        Outgoing { text, ..Outgoing::plain_key(self.name.clone(), hash) }
+    }
+
+    /// Returns whether records carry their keys as well as the hashes.
+    #[inline]
+    pub(crate) fn sends_keys(&self, requests: &KeyRequests) -> bool {
+        self.carries_keys || requests.covers(&self.name)
     }
 
     /// Returns the record that carries a key's new value.

@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use weft_proto::time::{Instant, Now};
-use weft_proto::wire::note::Priority;
 
-use super::gathering::{Gathering, Iteration};
 use super::interfaces::Interfaces;
 use super::io::Io;
 use super::transport::Transport;
 use super::{Settings, now};
 use crate::directory::Directory;
 use crate::net::Waker;
+use crate::peer::Carrier;
 use crate::seeds::{Resolver, Seeds};
 use crate::services::ServiceFiles;
 use crate::station::{ShutdownGuard, Station};
@@ -38,7 +37,6 @@ pub(crate) struct EventLoop {
     pub(super) new_addresses: Option<Vec<SocketAddr>>,
     /// The consecutive checks at which this peer was cut off and its first port was free.
     pub(super) free_checks: u8,
-    gathering: Gathering,
     files: ServiceFiles,
     next_check: Instant,
 }
@@ -61,7 +59,6 @@ impl EventLoop {
     ) -> Self {
         let mut event_loop = Self {
             _shutdown: ShutdownGuard(Arc::clone(&station.shared)),
-            gathering: Gathering::new(station.shared.queue.capacity()),
             settings,
             station,
             io,
@@ -135,25 +132,16 @@ impl EventLoop {
             if was_connected != port.is_connected() {
                 self.station.expedite_view();
             }
-            self.station.peer.is_gathering = self.gathering.begin_iteration(now().at);
+            self.station.peer.gathering.carrier =
+                Carrier::Broker { is_connected: port.is_connected() };
         }
         self.station.step(&mut self.io);
-        match &mut self.io.transport {
-            Transport::Udp(sockets) => {
-                if let Some(specs) = self.station.new_seeds.take() {
-                    self.resolver.set_specs(specs);
-                }
-                for (to, bytes) in sockets.take_too_large() {
-                    self.station.peer.node.handle_refused(now(), to, bytes);
-                }
+        if let Transport::Udp(sockets) = &mut self.io.transport {
+            if let Some(specs) = self.station.new_seeds.take() {
+                self.resolver.set_specs(specs);
             }
-            Transport::Broker(port) => {
-                let iteration = Iteration {
-                    dequeued: self.station.peer.dequeued,
-                    still_queued: self.station.shared.queue.len(),
-                    is_connected: port.is_connected(),
-                };
-                self.gathering.end_iteration(now().at, iteration);
+            for (to, bytes) in sockets.take_too_large() {
+                self.station.peer.node.handle_refused(now(), to, bytes);
             }
         }
     }
@@ -179,18 +167,11 @@ impl EventLoop {
 
     /// Sleeps until a datagram arrives, another thread wakes the loop or a timer expires.
     fn sleep(&mut self) {
-        // Records that are gathering, or do not fit in the send window, must not keep the loop
-        // awake.
-        let pause_end = self.gathering.deadline();
-        let can_send = |priority| {
-            self.station.peer.node.has_room_for(priority)
-                && (priority == Priority::High || pause_end.is_none())
-        };
-        let timeout = if !self.station.shared.queue.prepare_sleep(can_send) {
+        let timeout = if !self.station.peer.prepare_sleep() {
             // More records are ready to publish, so poll the sockets without blocking.
             Some(Duration::ZERO)
         } else {
-            let deadlines = [self.station.deadline(), self.station.view_deadline(), pause_end];
+            let deadlines = [self.station.deadline(), self.station.view_deadline()];
             let deadline = deadlines.into_iter().flatten().min();
             deadline.map(|deadline| deadline.saturating_since(now().at))
         };

@@ -10,7 +10,6 @@ mod error;
 mod event_loop;
 mod exit;
 mod fork;
-mod gathering;
 mod interfaces;
 mod io;
 mod metadata;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 use weft_proto::event::NodeConfig;
 use weft_proto::node::Node;
@@ -11,6 +12,7 @@ use weft_proto::time::Now;
 
 use crate::broker::DynBroker;
 use crate::net::{BindError, MulticastPort, PortOptions, UdpPort};
+use crate::peer::Carrier;
 use crate::registry::Registry;
 use crate::seeds::Seed;
 use crate::station::{Capacities, Running, Shared, Station};
@@ -48,6 +50,7 @@ pub(crate) struct Settings {
     pub(crate) broker: Option<DynBroker>,
     pub(crate) starts_during_outage: bool,
     pub(crate) min_members: usize,
+    pub(crate) send_interval: Duration,
     pub(crate) capacities: Capacities,
     pub(crate) socket_buffer: usize,
     pub(crate) portable: bool,
@@ -92,6 +95,9 @@ impl Settings {
         let shared = Shared::new(registry, self.capacities, waker);
         let (mut station, running) = Station::new(node, shared, needs_seed, now);
         station.peer.services.set_min_members(self.min_members);
+        // The event loop of a peer with a broker reports that carrier in each iteration.
+        station.peer.gathering.carrier = Carrier::Udp;
+        station.peer.gathering.send_interval = self.send_interval;
         (station, running)
     }
 }

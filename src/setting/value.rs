@@ -15,6 +15,8 @@ pub use crate::seeds::Seed;
 
 /// Longer than any intended wait, and short enough to add to an `Instant`.
 pub const WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// A longer send interval would save few packets, and use up much of a staleness bound.
+const SEND_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// Parses an address in any form of [`crate::text::address::parse`].
 pub fn address(text: &str, default_port: Option<u16>) -> Result<SocketAddr, String> {
@@ -151,6 +153,23 @@ pub fn probe_interval(text: &str) -> Result<Duration, String> {
     if !FailureDetector::PROBE_INTERVALS.contains(&interval) {
         let (min, max) = FailureDetector::PROBE_INTERVALS.into_inner();
         return Err(format!("{} is not a probe interval: use {min:?} to {max:?}", excerpt(text)));
+    }
+    Ok(interval)
+}
+
+/// Parses the least interval between packets.
+pub fn send_interval(text: &str) -> Result<Duration, String> {
+    let unreadable =
+        |_| format!("{} is not a send interval: use 0 to {SEND_INTERVAL_MAX:?}", excerpt(text));
+    check_send_interval(duration::parse(text, Duration::MAX).map_err(unreadable)?)
+}
+
+pub(crate) fn check_send_interval(interval: Duration) -> Result<Duration, String> {
+    if interval > SEND_INTERVAL_MAX {
+        return Err(format!(
+            "{interval:?} would delay invalidations too long: use 0 to {SEND_INTERVAL_MAX:?}, such \
+             as 4ms"
+        ));
     }
     Ok(interval)
 }

@@ -522,8 +522,7 @@ impl Sim {
         if process.stop_if_due() {
             return self.crash(peer);
         }
-        let has_work = !process.socket.is_empty()
-            || !process.queue.prepare_sleep(|p| process.station.peer.node.has_room_for(p));
+        let has_work = !process.socket.is_empty() || !process.station.peer.prepare_sleep();
         let next = if has_work { Some(self.transport.now) } else { process.deadline() };
         if let Some(next) = next {
             self.schedule(peer, next);

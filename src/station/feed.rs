@@ -19,6 +19,7 @@ use weft_proto::time::Now;
 
 use super::{Capacities, Running, Shared, Station};
 use crate::peer::{Driver, Event};
+use crate::publish::WakeFor;
 use crate::registry::Registry;
 use crate::runtime::now;
 
@@ -59,8 +60,8 @@ impl Feed {
             self.is_woken.store(false, SeqCst);
             station.step(&mut Unconnected);
             let Station { peer, shared, .. } = &*station;
-            let is_idle =
-                shared.queue.prepare_sleep(|_| true) && !peer.services.has_unqueued_records();
+            let is_idle = shared.queue.prepare_sleep(|_| WakeFor::Any)
+                && !peer.services.has_unqueued_records();
             self.is_woken.fetch_or(!is_idle, SeqCst);
         }
     }

@@ -123,6 +123,12 @@ impl Scopes {
         self.0.iter().filter(move |scope| scope.namespace() == namespace)
     }
 
+    /// Returns `true` if any key of `namespace` may have a scope.
+    #[inline]
+    pub(crate) fn covers(&self, namespace: &str) -> bool {
+        self.in_namespace(namespace).next().is_some()
+    }
+
     /// Returns the scope that applies to `key`. Returns `None` if a pattern is too expensive to
     /// match, so that the change goes to all regions.
     pub(crate) fn find(&self, namespace: &str, key: &[u8]) -> Option<&Scope> {

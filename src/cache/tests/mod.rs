@@ -71,7 +71,7 @@ impl Fixture {
     }
 
     fn published(&self) -> Vec<Outgoing> {
-        std::iter::from_fn(|| self.queue().pop(|_| true)).collect()
+        std::iter::from_fn(|| self.queue().pop(|_| true)).flatten().collect()
     }
 
     fn record(&self, key: &str) -> Outgoing {

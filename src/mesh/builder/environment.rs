@@ -20,11 +20,12 @@ const WORKER_ARGUMENTS: [&str; 7] = [
     "WEFT_HORIZON",
 ];
 /// The further variables that a worker obeys, in groups that depend on each other.
-const WORKER_OPTIONS: [&[&str]; 5] = [
+const WORKER_OPTIONS: [&[&str]; 6] = [
     &["WEFT_REGION"],
     &["WEFT_ZONE"],
     &["WEFT_FAILURE_DETECTOR"],
     &["WEFT_PROBE_INTERVAL"],
+    &["WEFT_SEND_INTERVAL"],
     &["WEFT_MULTICAST", "WEFT_MULTICAST_INTERFACE"],
 ];
 /// The variables that a worker does not obey, with the reason.
@@ -149,6 +150,7 @@ impl MeshBuilder {
         set(&mut self.horizon.policy, env.get("WEFT_HORIZON", value::horizon)?.map(node_policy));
         set(&mut self.failure_detector, env.get("WEFT_FAILURE_DETECTOR", value::failure_detector)?);
         set(&mut self.probe_interval, env.get("WEFT_PROBE_INTERVAL", value::probe_interval)?);
+        set(&mut self.send_interval, env.get("WEFT_SEND_INTERVAL", value::send_interval)?);
         set(&mut self.advertise, env.get("WEFT_ADVERTISE", value::advertise)?);
         if let Some(bind) = env.get("WEFT_BIND", value::bind)? {
             (self.bind, self.has_bind) = (bind, true);

@@ -32,6 +32,7 @@ use crate::runtime::Runtime;
 use crate::seeds::Seed;
 #[cfg(feature = "strong")]
 use crate::services::VoterSettings;
+use crate::setting::value;
 use crate::setting::variables::InvalidSetting;
 use crate::station::Capacities;
 use crate::types::{FailureDetector, MeshTiers, Scope, Scopes, Tier};
@@ -96,6 +97,7 @@ pub struct MeshBuilder {
     horizon: HorizonConfig,
     failure_detector: FailureDetector,
     probe_interval: Option<Duration>,
+    send_interval: Duration,
     health_rules: HealthRules,
     log_bytes: usize,
     queue_capacity: usize,
@@ -160,6 +162,7 @@ impl MeshBuilder {
             horizon: HorizonConfig::default(),
             failure_detector: FailureDetector::default(),
             probe_interval: None,
+            send_interval: Duration::ZERO,
             health_rules: HealthRules::default(),
             log_bytes: LOG_BYTES_DEFAULT,
             queue_capacity: QUEUE_RECORDS_DEFAULT,
@@ -449,6 +452,23 @@ impl MeshBuilder {
     #[must_use]
     pub const fn probe_interval(mut self, interval: Duration) -> Self {
         self.probe_interval = Some(interval);
+        self
+    }
+
+    /// Sets the least time between the packets that carry this peer's records. Defaults to zero,
+    /// which sends them without waiting. Must be at most 100 ms.
+    ///
+    /// Records that follow a packet within the interval share the next one. This saves CPU time and
+    /// bytes on every peer, but other peers serve an old value for up to the interval longer, and a
+    /// crash loses the records that are held back. The horizon never passes such a record.
+    ///
+    /// A record is not delayed if none was sent in the last interval, if it has high priority, or if
+    /// a caller waits for it: for acknowledgements, a consistency token, a replicated write or the
+    /// peer's departure. A publish queue that is half full also ends the wait.
+    #[doc(alias("linger", "batching"))]
+    #[must_use]
+    pub const fn send_interval(mut self, interval: Duration) -> Self {
+        self.send_interval = interval;
         self
     }
 
@@ -800,6 +820,7 @@ impl MeshBuilder {
             ("horizon_grace", self.horizon.grace != default.horizon.grace),
             ("failure_detector", self.failure_detector != default.failure_detector),
             ("probe_interval", self.probe_interval.is_some()),
+            ("send_interval", !self.send_interval.is_zero()),
             ("health_rules", self.health_rules != default.health_rules),
             ("log_bytes", self.log_bytes != default.log_bytes),
             ("queue_capacity", self.queue_capacity != default.queue_capacity),
@@ -909,6 +930,8 @@ impl MeshBuilder {
             broker: self.broker,
             starts_during_outage: self.starts_during_outage,
             min_members: self.min_members,
+            send_interval: value::check_send_interval(self.send_interval)
+                .map_err(|problem| InvalidSetting::new("send_interval", problem))?,
             capacities: Capacities {
                 queue_records: check_range("queue_capacity", self.queue_capacity, 16, 1 << 24)?,
                 watch_batches: check_range("watch_capacity", self.watch_batches, 16, 1 << 20)?,

@@ -40,6 +40,14 @@ fn failure_detector_and_probe_interval_reach_the_node() {
     assert_eq!(member(wan), MemberConfig::wan().with_probe_period(second));
 }
 
+#[tokio::test]
+async fn excessive_send_interval_is_refused_with_its_remedy() {
+    for interval in [Duration::from_micros(100_001), Duration::MAX] {
+        let error = refusal(Mesh::builder("shop").send_interval(interval)).await;
+        assert!(error.starts_with("send_interval: ") && error.contains("0 to 100ms"), "{error}");
+    }
+}
+
 #[test]
 fn variables_have_the_effect_of_their_methods_with_any_padding() {
     let group = "239.1.1.1:7946".parse().unwrap();
@@ -55,6 +63,7 @@ fn variables_have_the_effect_of_their_methods_with_any_padding() {
         .horizon_policy(HorizonPolicy::Strict)
         .failure_detector(FailureDetector::Wan)
         .probe_interval(Duration::from_secs(2))
+        .send_interval(Duration::from_millis(4))
         .advertise("10.0.0.5:0".parse().unwrap())
         .bind("0.0.0.0:7000".parse().unwrap())
         .multicast(Multicast { group, interfaces: vec!["eth0".to_owned()] })
@@ -64,7 +73,7 @@ fn variables_have_the_effect_of_their_methods_with_any_padding() {
         "CLUSTER=other;NAME=a;REGION=eu;ZONE=z;SEPARATE_REGIONS=yes;SCOPE=users = us;SEED=a, b:1,;\
          MIN_MEMBERS=2;INSECURE=TRUE;HORIZON=Strict;FAILURE_DETECTOR=wan;PROBE_INTERVAL=2s;\
          ADVERTISE=10.0.0.5;BIND=:7000;MULTICAST={group};MULTICAST_INTERFACE=eth0;KEY={KEY};\
-         KEY_FILE=;BROKER=off;HTTP=ignored;"
+         SEND_INTERVAL=4ms;KEY_FILE=;BROKER=off;HTTP=ignored;"
     );
     for padding in ["", " ", "\r\n", "\u{feff}", "\u{a0}\t"] {
         let pad = |pair: &str| pair.replacen('=', &format!("={padding}"), 1) + padding + ";";
@@ -87,6 +96,8 @@ async fn bad_variable_is_named_with_its_remedy() {
         (&format!("BIND={}", taken.local_addr().unwrap()), "BIND", "its own port"),
         ("ADVERTISE=0.0.0.0", "ADVERTISE", "own IP"),
         ("HORIZON=hard", "HORIZON", "available or strict"),
+        ("SEND_INTERVAL=4", "SEND_INTERVAL", "4s would delay invalidations too long: use 0 to"),
+        ("SEND_INTERVAL=-1ms", "SEND_INTERVAL", "use 0 to 100ms"),
         ("KEY=abc", "KEY", "weft keys new"),
         ("KEY_FILE=/missing", "KEY_FILE", "give the path"),
         (&format!("KEY={KEY};KEY_FILE=a"), "KEY_FILE", "only one"),
@@ -104,7 +115,8 @@ async fn bad_variable_is_named_with_its_remedy() {
 #[test]
 fn error_does_not_quote_a_secret_in_any_variable() {
     let names = "CLUSTER NAME REGION ZONE SEPARATE_REGIONS SCOPE SEED MIN_MEMBERS INSECURE HORIZON \
-                 FAILURE_DETECTOR PROBE_INTERVAL ADVERTISE BIND BROKER MULTICAST KEY KEY_FILE";
+                 FAILURE_DETECTOR PROBE_INTERVAL SEND_INTERVAL ADVERTISE BIND BROKER MULTICAST KEY \
+                 KEY_FILE";
     for name in names.split(' ') {
         for value in
             [format!("\"{KEY}\""), format!("{KEY} # v1.0\n{KEY}"), format!("udp://a:{KEY}@b")]

@@ -3,6 +3,7 @@
 //! Each key becomes one record, and so does a tag, prefix, pattern or namespace. Queue slots are
 //! reserved first, so a rejected call changes nothing and an applied change is always published.
 
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use weft_proto::wire::note::{Note, Priority, Targets};
 use weft_proto::wire::record::RecordKind;
 
 use crate::ops::refusal::Refusal;
-use crate::publish::{Outgoing, Portion, Publisher, Slots};
+use crate::publish::{Outgoing, Portion, Publisher, RUN_KEYS_MAX, Slots};
 use crate::registry::{AnyCache, ChangeGuard, Held, Invalidation, NamespaceRef, Record, Registry};
 use crate::reserved::OPEN_WRITE_REASON;
 use crate::trace::{self, Span};
@@ -24,6 +25,10 @@ use crate::types::{PublishError, check_key, check_reason, check_tag};
 
 /// A key, tag, prefix or pattern. A UUID with a short prefix fits without allocating.
 pub(super) type Text = SmallVec<[u8; 48]>;
+
+/// How many keys ahead of its removal a key's memory is prefetched. Each needs two cache lines, and
+/// a core tracks about two dozen outstanding misses.
+const PREFETCH_KEYS: usize = 8;
 
 /// An invalidation that has not been published yet.
 pub(super) struct Request<'a> {
@@ -140,8 +145,9 @@ impl<'a> Request<'a> {
     pub(super) fn apply_locally(&self) -> Result<(), PublishError> {
         self.check()?;
         let Self { target, selector, options, .. } = self;
-        let invalidate_local =
-            |cache: &dyn AnyCache, key: &Text| options.invalidate_local_key(target, cache, key);
+        let invalidate_local = |cache: &dyn AnyCache, key: &Text| {
+            options.invalidate_local_key(cache, target.publisher.hash(key));
+        };
         target.with_namespace(|_, cache| {
             cache.into_iter().for_each(AnyCache::mark_local_invalidation);
             match (cache, selector) {
@@ -180,15 +186,22 @@ impl<'a> Request<'a> {
             })?;
         }
         match selector {
-            Selector::Key(key) => target.invalidate_key(key, options),
+            Selector::Key(key) => target.invalidate_keys(slice::from_ref(key), options),
             Selector::Broad(kind, text) => target.invalidate_broad(*kind, text.as_deref(), options),
             Selector::Keys(published, keys) => {
                 if portion == Portion::Whole {
                     return target.invalidate_keys(&keys[*published..], options);
                 }
-                while let Some(key) = keys.get(*published) {
-                    target.invalidate_key(key, options)?;
-                    *published += 1;
+                let mut keys_max = RUN_KEYS_MAX;
+                while let Some(part) = keys[*published..].chunks(keys_max).next() {
+                    match target.invalidate_keys(part, options) {
+                        Ok(()) => *published += part.len(),
+                        // Fewer keys may still fit.
+                        Err(PublishError::Backpressure) if part.len() > 1 => {
+                            keys_max = part.len() / 2;
+                        }
+                        Err(error) => return Err(error),
+                    }
                 }
                 Ok(())
             }
@@ -291,8 +304,7 @@ impl Options {
 
     /// Removes a key from the local cache.
     #[inline]
-    fn invalidate_local_key(&self, target: &Target<'_>, cache: &dyn AnyCache, key: &[u8]) {
-        let hash = target.publisher.hash(key);
+    fn invalidate_local_key(&self, cache: &dyn AnyCache, hash: KeyHash) {
         if self.cascade {
             cache.note_cascade();
             cache.apply_as(self.is_soft(), Invalidation::Cascade(hash));
@@ -310,6 +322,14 @@ impl Options {
         key: Option<&[u8]>,
     ) -> Option<Arc<Note>> {
         target.registry.scopes.for_one(namespace, key.filter(|_| !self.cascade), self.note.clone())
+    }
+
+    /// Returns `true` if the [record](Self::record) of every key is a plain one.
+    #[inline]
+    fn is_plain(&self, target: &Target<'_>, namespace: &NamespaceRef) -> bool {
+        matches!(self, Self { note: None, cascade: false, full_keys: false, .. })
+            && !namespace.sends_keys(&target.registry.key_requests)
+            && !target.registry.scopes.covers(namespace.name.as_str())
     }
 
     /// Returns the record that invalidates `key` on other peers.
@@ -352,50 +372,39 @@ impl Target<'_> {
         }
     }
 
-    #[inline]
-    fn invalidate_key(&self, key: &[u8], options: &Options) -> Result<(), PublishError> {
-        let hash = self.publisher.hash(key);
+    /// Invalidates all of the keys, or none.
+    #[inline(always)] // so that the loops vanish for a single key
+    fn invalidate_keys(&self, keys: &[Text], options: &Options) -> Result<(), PublishError> {
+        let mut hashes = SmallVec::<[u64; 1]>::from_elem(0, keys.len());
+        let hashes = hashes.as_mut_slice();
+        hashes.iter_mut().zip(keys).for_each(|(hash, key)| *hash = self.publisher.hash(key).0);
         self.with_namespace(|namespace, cache| {
+            let mut ahead = hashes.iter().map(|&hash| KeyHash(hash));
             if let Some(cache) = cache {
-                cache.prefetch(hash); // overlaps the memory access with the reservation
-                if !options.involves_peers() && !cache.publishes(key) {
-                    options.invalidate_local_key(self, cache, key);
-                    return Ok(());
+                // Overlaps the memory accesses with the reservation.
+                ahead.by_ref().take(PREFETCH_KEYS).for_each(|hash| cache.prefetch(hash));
+            }
+            let is_published =
+                |key: &Text| options.involves_peers() || cache.is_none_or(|it| it.publishes(key));
+            let count = keys.iter().filter(|key| is_published(key)).count();
+            let slots = if count == 0 { None } else { self.reserve(count, options)? };
+            if let Some(cache) = cache {
+                // One at a time, because the value of a later key may be loaded from an earlier
+                // one, and only the event loop may freeze the cache.
+                for &hash in &*hashes {
+                    ahead.next().into_iter().for_each(|later| cache.prefetch(later));
+                    options.invalidate_local_key(cache, KeyHash(hash));
                 }
             }
-            let slots = self.reserve(1, options)?;
-            if let Some(cache) = cache {
-                options.invalidate_local_key(self, cache, key);
+            let Some(mut slots) = slots else { return Ok(()) };
+            if count == keys.len() && options.is_plain(self, namespace) {
+                slots.push_keys(&namespace.name, hashes);
+                return Ok(());
             }
-            if let Some(mut slots) = slots {
-                slots.push(options.record(self, namespace, hash, key));
-            }
-            Ok(())
-        })
-    }
-
-    fn invalidate_keys(&self, keys: &[Text], options: &Options) -> Result<(), PublishError> {
-        self.with_namespace(|namespace, cache| {
-            let record =
-                |key: &Text| options.record(self, namespace, self.publisher.hash(key), key);
-            let records: Vec<Outgoing> = keys.iter().map(record).collect();
-            let publish_all = options.involves_peers();
-            let publishes = |cache: &dyn AnyCache, key: &Text| publish_all || cache.publishes(key);
-            let is_published = |key: &Text| cache.is_none_or(|cache| publishes(cache, key));
-            let published: Vec<bool> = keys.iter().map(is_published).collect();
-            let count = published.iter().filter(|is| **is).count();
-            let slots = match count {
-                0 => None,
-                _ => self.reserve(count, options)?,
-            };
-            if let Some(cache) = cache {
-                // One at a time, because the value of a later key may be loaded from an earlier one.
-                keys.iter().for_each(|key| options.invalidate_local_key(self, cache, key));
-            }
-            if let Some(mut slots) = slots {
-                let records =
-                    records.into_iter().zip(published).filter(|(_, published)| *published);
-                records.for_each(|(record, _)| slots.push(record));
+            for (key, &hash) in keys.iter().zip(&*hashes) {
+                if count == keys.len() || is_published(key) {
+                    slots.push(options.record(self, namespace, KeyHash(hash), key));
+                }
             }
             Ok(())
         })

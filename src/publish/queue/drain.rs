@@ -1,8 +1,8 @@
 //! The event loop's end of the publish queue.
 //!
-//! Publishers write to the permit count, the lane's tail and the namespace's reference count for
-//! every record. A loop that did the same would move those cache lines between cores each time, so
-//! it updates them once for a run of key invalidations.
+//! Publishers write to the permit count and the namespace's reference count for every entry. A loop
+//! that did the same would move those cache lines between cores each time, so it updates them once
+//! for many key invalidations.
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, PoisonError};
@@ -11,17 +11,17 @@ use weft_proto::id::Namespace;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
-use super::{Lane, Outgoing, PublishQueue, TEXT_BYTES_MAX};
+use super::{Entry, Lane, Outgoing, PublishQueue, TEXT_BYTES_MAX};
 
-/// The longest run whose permits and namespaces are released together: a few microseconds of work.
-const RUN_MAX: usize = 64;
+/// The keys whose permits and namespaces are released together: a few microseconds of work.
+const RELEASE_KEYS: usize = 64;
 
 /// Dequeues records. The permits of all of them are free once this is dropped.
 pub(crate) struct Drain<'a> {
     queue: &'a PublishQueue,
     /// Permits of the normal lane that belong to dequeued records.
     unreleased: usize,
-    /// The namespaces of finished records, fewer than [`RUN_MAX`].
+    /// The namespaces of finished records, fewer than [`RELEASE_KEYS`].
     namespaces: Vec<Namespace>,
 }
 
@@ -31,10 +31,12 @@ impl PublishQueue {
         Drain { queue: self, unreleased: 0, namespaces: Vec::new() }
     }
 
-    /// Dequeues a single record.
+    /// Dequeues a single entry, and returns its records.
     #[cfg(test)]
-    pub(crate) fn pop(&self, accepts: impl Fn(Priority) -> bool) -> Option<Outgoing> {
-        self.drain().pop(accepts)
+    pub(crate) fn pop(&self, accepts: impl Fn(Priority) -> bool) -> Option<Vec<Outgoing>> {
+        let Entry { record, run } = self.drain().pop(accepts)?;
+        let key = |hash| Outgoing { hash: weft_proto::id::KeyHash(hash), ..record.clone() };
+        Some(std::iter::once(record.clone()).chain(run.into_iter().map(key)).collect())
     }
 
     /// Releases the permits of `keys` dequeued keys, and wakes the oldest waiters if that is due.
@@ -50,17 +52,18 @@ impl PublishQueue {
 }
 
 impl Drain<'_> {
-    /// Dequeues the next record whose priority the event loop `accepts`.
-    pub(crate) fn pop(&mut self, accepts: impl Fn(Priority) -> bool) -> Option<Outgoing> {
+    /// Dequeues the next entry whose priority the event loop `accepts`.
+    pub(crate) fn pop(&mut self, accepts: impl Fn(Priority) -> bool) -> Option<Entry> {
         let queue = self.queue;
         let high = &queue.lanes[Priority::High as usize];
-        let priority = match !high.records.is_empty() && accepts(Priority::High) {
+        let priority = match high.records.len() > 0 && accepts(Priority::High) {
             true => Priority::High,
-            // `is_empty` would read the tail, which `pop` does only if the lane seems empty.
+            // `len` would read the tail, which `pop` does only if the lane seems empty.
             false => accepts(Priority::Normal).then_some(Priority::Normal)?,
         };
         let lane = &queue.lanes[priority as usize];
-        let record = lane.records.pop()?;
+        let entry = lane.records.pop()?;
+        let (record, keys) = (&entry.record, entry.record.keys() + entry.run.len());
         if record.kind == RecordKind::Namespace && priority == Priority::Normal {
             // If this is not the listed flush, unlisting only permits one redundant flush.
             queue.flushes.lock().unwrap_or_else(PoisonError::into_inner).remove(&record.namespace);
@@ -73,16 +76,16 @@ impl Drain<'_> {
             }
         }
         if priority == Priority::High {
-            queue.release_dequeued(lane, record.keys());
-            return Some(record);
+            queue.release_dequeued(lane, keys);
+            return Some(entry);
         }
-        self.unreleased += record.keys();
+        self.unreleased += keys;
         // The caller of a replicated write may resume before the drain ends, and expects its slot
         // to be free.
-        if self.unreleased >= RUN_MAX || record.kind != RecordKind::Key {
+        if self.unreleased >= RELEASE_KEYS || record.kind != RecordKind::Key {
             self.release();
         }
-        Some(record)
+        Some(entry)
     }
 
     /// Drops a record that has been published.
@@ -91,7 +94,7 @@ impl Drain<'_> {
         if self.unreleased > 1 {
             self.namespaces.push(record.namespace);
         }
-        if self.namespaces.len() >= RUN_MAX {
+        if self.namespaces.len() >= RELEASE_KEYS {
             self.namespaces.clear();
         }
     }

@@ -3,7 +3,8 @@
 //! A caller reserves a slot before it changes anything, so a rejected call has no effect and no
 //! record is discarded. [`PublishQueue::try_reserve`] fails while the queue is full, and
 //! [`PublishQueue::wait_for_capacity`] signals when to retry. The first record pushed wakes a
-//! sleeping loop.
+//! sleeping loop. While the loop lets records gather, only one that is *due* does: a record that
+//! must not wait, or one that finds the queue half full.
 //!
 //! One permit is in use for each reserved slot or queued key; a group is one record with a permit
 //! per key. [`Slots`] are held briefly, but a [`WriteSlot`] is held for as long as the application
@@ -17,19 +18,18 @@
 //!
 //! Invariant, per lane: records queued <= permits in use <= capacity plus reserve.
 
+mod backlog;
 mod drain;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, fence};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwapOption;
-use crossbeam::queue::SegQueue;
 use crossbeam::utils::CachePadded;
 use thiserror::Error;
 use tokio::sync::Notify;
@@ -40,6 +40,8 @@ use weft_proto::time::Times;
 use weft_proto::wire::note::{Note, Priority};
 use weft_proto::wire::record::{Record, RecordKind};
 
+use self::backlog::Backlog;
+pub(crate) use self::backlog::{Entry, RUN_KEYS_MAX, WakeFor};
 use super::change::Change;
 use super::riders::Riders;
 use crate::types::PublishError;
@@ -66,8 +68,6 @@ const WAKE_DIVISOR: usize = 16;
 /// In-flight writes may hold this fraction of the slots, so that writes that never finish (a leaked
 /// future, a hung transaction) leave capacity for other calls.
 const WRITES_DIVISOR: usize = 2;
-/// Writes ride only in a queue of at most this many records, which limits their texts to 2 MiB.
-const RIDDEN_RECORDS_MAX: usize = 64;
 
 /// How long a leaving peer waits for in-flight writes. With the two seconds that the protocol then
 /// needs, leaving stays within its limit of three seconds.
@@ -111,6 +111,24 @@ pub(crate) struct Outgoing {
 pub(crate) type OtherKey = (KeyHash, Option<Box<[u8]>>);
 
 impl Outgoing {
+    /// Returns a key invalidation without a text or annotation.
+    pub(crate) fn plain_key(namespace: Namespace, hash: KeyHash) -> Self {
+        let (kind, others) = (RecordKind::Key, Box::default());
+        Self { kind, namespace, hash, text: None, note: None, others, change: None }
+    }
+
+    fn is_plain_key(&self) -> bool {
+        matches!(self, Self { kind: RecordKind::Key, text: None, note: None, change: None, .. })
+            && self.others.is_empty()
+    }
+
+    /// Returns `true` if a caller waits for the record, or it flushes a namespace.
+    fn is_urgent(&self) -> bool {
+        self.change.is_some()
+            || self.kind == RecordKind::Namespace
+            || self.note.as_ref().is_some_and(|note| note.urgent)
+    }
+
     pub(crate) fn priority(&self) -> Priority {
         self.note.as_ref().map_or(Priority::Normal, |note| note.priority)
     }
@@ -181,10 +199,7 @@ struct Lane {
     /// [`CLOSED`], [`ENDED`] and the counts of permits and writes, packed into one word so that a
     /// reservation is a single atomic operation.
     permits: CachePadded<AtomicU64>,
-    /// Whether the event loop is asleep, or about to be, and would accept a record from this lane.
-    sleeping: CachePadded<AtomicBool>,
-    /// Bounded by the permits. An array would take megabytes while it is empty.
-    records: SegQueue<Outgoing>,
+    records: Backlog,
     /// The permits available to callers that can wait.
     capacity: usize,
     /// Waiting publishers are woken when the permits in use fall to this.
@@ -196,8 +211,7 @@ impl Lane {
         Self {
             capacity,
             permits: CachePadded::new(AtomicU64::new(0)),
-            sleeping: CachePadded::new(AtomicBool::new(false)),
-            records: SegQueue::new(),
+            records: Backlog::default(),
             low_water: capacity - (capacity / WAKE_DIVISOR).max(1),
         }
     }
@@ -224,12 +238,9 @@ pub(crate) struct PublishQueue {
     dropped_max: usize,
     /// Lets the simulator enforce the capacity strictly in runs that drop no invalidation.
     #[cfg(feature = "sim")]
-    reserve_used: AtomicBool,
+    reserve_used: std::sync::atomic::AtomicBool,
     /// Namespaces whose flush from [`push_flush`](Self::push_flush) is still queued.
     flushes: Mutex<BTreeSet<Namespace>>,
-    /// The latest group, and its address for as long as no record has been queued behind it.
-    riders: ArcSwapOption<Riders>,
-    last_riders: AtomicUsize,
     capacity_freed: Arc<Notify>,
     /// Each waiter holds a clone, so the reference count gives the number of waiters.
     waiters: Arc<()>,
@@ -252,14 +263,12 @@ impl PublishQueue {
             lanes: [Lane::new(capacity), Lane::new(capacity.min(HIGH_RECORDS_MAX))],
             dropped_max,
             #[cfg(feature = "sim")]
-            reserve_used: AtomicBool::new(false),
+            reserve_used: false.into(),
             flushes: Mutex::default(),
             text_bytes: CachePadded::new(AtomicUsize::new(0)),
             wake_batch: (capacity / WAKE_DIVISOR).max(1),
             popped: AtomicUsize::new(0),
             writes_max: (capacity / WRITES_DIVISOR).max(1),
-            riders: ArcSwapOption::empty(),
-            last_riders: AtomicUsize::new(0),
             capacity_freed: Arc::default(),
             waiters: Arc::default(),
             wait_times: Arc::default(),
@@ -390,11 +399,9 @@ impl PublishQueue {
         *self.wait_times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns `true` if a record is queued whose priority the event loop `accepts`.
-    pub(crate) fn has_ready(&self, accepts: impl Fn(Priority) -> bool) -> bool {
-        let is_ready =
-            |priority| !self.lanes[priority as usize].records.is_empty() && accepts(priority);
-        is_ready(Priority::High) || is_ready(Priority::Normal)
+    /// Returns `true` if a queued record of normal priority must not be held back.
+    pub(crate) fn has_due(&self) -> bool {
+        self.writes_lane().records.has_due()
     }
 
     /// Releases permits, and wakes the waiters once enough are free. `amount` is their number, or
@@ -471,70 +478,58 @@ impl PublishQueue {
         while lane.permits.load(SeqCst) & ENDED != 0 && lane.records.pop().is_some() {}
     }
 
-    /// Announces that the event loop is about to sleep, and which priorities it `accepts`.
+    /// Announces that the event loop is about to sleep, and which records of each priority wake it.
     ///
-    /// Returns `true` if the loop may sleep; the next push of an accepted priority then calls the
-    /// waker. Returns `false`, with the announcement withdrawn, if such a record is already queued.
-    ///
-    /// This function stores the flag and then checks the queue. A push stores the record and then
-    /// checks the flag, in `wake_loop`. Each side has a SeqCst fence between its two steps, so at
-    /// least one sees the other.
+    /// Returns `true` if the loop may sleep; the next push of such a record then calls the waker.
+    /// Returns `false`, with the announcement withdrawn, if one is already queued.
     #[must_use]
-    pub(crate) fn prepare_sleep(&self, accepts: impl Fn(Priority) -> bool) -> bool {
-        for priority in [Priority::Normal, Priority::High] {
-            self.lanes[priority as usize].sleeping.store(accepts(priority), SeqCst);
+    pub(crate) fn prepare_sleep(&self, wake_for: impl Fn(Priority) -> WakeFor) -> bool {
+        let is_idle =
+            |priority| self.lanes[priority as usize].records.prepare_sleep(wake_for(priority));
+        let may_sleep = is_idle(Priority::Normal) && is_idle(Priority::High);
+        if !may_sleep {
+            self.cancel_sleep();
         }
-        fence(SeqCst);
-        if !self.has_ready(accepts) {
-            return true;
-        }
-        self.cancel_sleep();
-        false
+        may_sleep
     }
 
     /// Withdraws the announcement of [`prepare_sleep`](Self::prepare_sleep), whatever woke the
     /// event loop. The loop must check the queue again before it next sleeps.
     pub(crate) fn cancel_sleep(&self) {
-        for lane in &self.lanes {
-            lane.sleeping.store(false, Relaxed); // a stale read only causes a spurious wake-up
-        }
+        self.lanes.iter().for_each(|lane| lane.records.cancel_sleep());
     }
 
     #[inline]
     fn push(&self, lane: &Lane, record: Outgoing) {
+        if record.is_plain_key() {
+            return self.push_keys(lane, &record.namespace, &[record.hash.0]);
+        }
         let bytes = record.text_bytes();
         if bytes > 0 {
             self.text_bytes.fetch_add(bytes, SeqCst);
         }
-        let riders = record.change.as_ref().and_then(|change| change.riders.as_ref());
-        let address = riders.map_or(0, |riders| Arc::as_ptr(riders).addr());
-        // SeqCst: the address is set before its record is queued, so every later push clears it.
-        if riders.is_some() && lane.records.len() < RIDDEN_RECORDS_MAX {
-            self.riders.store(riders.cloned());
-            self.last_riders.store(address, SeqCst);
+        let is_due = record.is_urgent() || self.is_half_full(lane);
+        if lane.records.push(record, is_due) {
+            self.wake();
         }
-        lane.records.push(record);
-        if ![0, address].contains(&self.last_riders.load(SeqCst)) {
-            self.last_riders.store(0, SeqCst);
+    }
+
+    #[inline]
+    fn push_keys(&self, lane: &Lane, namespace: &Namespace, hashes: &[u64]) {
+        if lane.records.push_keys(namespace, hashes, self.is_half_full(lane)) {
+            self.wake();
         }
-        self.wake_loop(lane);
+    }
+
+    #[inline]
+    fn is_half_full(&self, lane: &Lane) -> bool {
+        lane.counts().0 >= lane.capacity / 2 || self.text_bytes.load(Relaxed) >= TEXT_BYTES_MAX / 2
     }
 
     /// Returns the group that a write can join without overtaking a queued record.
     pub(crate) fn riders(&self) -> Option<Arc<Riders>> {
         let is_open = self.home.is_here() && !self.is_closed();
-        let riders = is_open.then(|| self.riders.load_full()).flatten();
-        riders.filter(|riders| Arc::as_ptr(riders).addr() == self.last_riders.load(SeqCst))
-    }
-
-    #[inline]
-    fn wake_loop(&self, lane: &Lane) {
-        fence(SeqCst); // Pairs with the fence in `prepare_sleep`.
-        // The load keeps the cache line shared while the loop is awake. The swap elects one
-        // producer to wake it.
-        if lane.sleeping.load(Relaxed) && lane.sleeping.swap(false, Relaxed) {
-            (self.waker)();
-        }
+        is_open.then(|| self.writes_lane().records.riders()).flatten()
     }
 
     /// Returns `false` in a fork of the process that runs the event loop.
@@ -547,7 +542,8 @@ impl PublishQueue {
         (self.waker)();
     }
 
-    /// Returns the number of queued records by priority. A group counts as one.
+    /// Returns the number of queued records by priority. A group counts as one, and so does each
+    /// key of a run.
     pub(crate) fn queued(&self) -> [usize; Priority::COUNT] {
         self.lanes.each_ref().map(|lane| lane.records.len())
     }
@@ -576,6 +572,11 @@ impl PublishQueue {
     /// Returns the capacity of the normal-priority lane.
     pub(crate) const fn capacity(&self) -> usize {
         self.writes_lane().capacity
+    }
+
+    #[cfg(feature = "planted")]
+    pub(crate) fn inject(&self, bugs: crate::bugs::Bugs) {
+        self.writes_lane().records.inject(bugs);
     }
 
     /// Returns the capacity, plus the reserve once a dropped invalidation has needed it.
@@ -633,11 +634,22 @@ impl Slots<'_> {
     /// Panics if more records are pushed than were reserved.
     #[inline]
     pub(crate) fn push(&mut self, record: Outgoing) {
-        // The permit passes to the record, and is released when the record is dequeued.
-        let remaining = self.remaining.checked_sub(record.keys());
-        self.remaining = remaining.expect("invariant: a slot for each key");
+        self.spend(record.keys());
         debug_assert!(std::ptr::eq(self.lane, &self.queue.lanes[record.priority() as usize]));
         self.queue.push(self.lane, record);
+    }
+
+    /// Like [`push`](Self::push) with the [plain record](Outgoing::plain_key) of each hash.
+    #[inline]
+    pub(crate) fn push_keys(&mut self, namespace: &Namespace, hashes: &[u64]) {
+        self.spend(hashes.len());
+        self.queue.push_keys(self.lane, namespace, hashes);
+    }
+
+    /// Passes permits to a record. They are released when it is dequeued.
+    #[inline]
+    fn spend(&mut self, keys: usize) {
+        self.remaining = self.remaining.checked_sub(keys).expect("invariant: a slot for each key");
     }
 }
 

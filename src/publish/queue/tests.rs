@@ -13,17 +13,13 @@ use super::*;
 /// Every test normally takes under a second, so reaching this timeout indicates a lost wake-up.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Returns a record that has an entry of its own.
 fn record(hash: u64) -> Outgoing {
-    let (kind, namespace) = (RecordKind::Key, Namespace::new("users").unwrap());
-    Outgoing {
-        kind,
-        namespace,
-        hash: KeyHash(hash),
-        text: None,
-        note: None,
-        others: Box::default(),
-        change: None,
-    }
+    Outgoing { kind: RecordKind::Cascade, ..key("users", hash) }
+}
+
+fn key(namespace: &str, hash: u64) -> Outgoing {
+    Outgoing::plain_key(Namespace::new(namespace).unwrap(), KeyHash(hash))
 }
 
 fn queue_without_waker(capacity: usize) -> PublishQueue {
@@ -42,7 +38,7 @@ fn reserve(queue: &PublishQueue) -> Result<Slots<'_>, Closed> {
     }
 }
 
-fn drain(queue: &PublishQueue, max: usize, sink: impl FnMut(Outgoing)) -> usize {
+fn drain(queue: &PublishQueue, max: usize, sink: impl FnMut(Entry)) -> usize {
     let mut drain = queue.drain();
     std::iter::from_fn(|| drain.pop(|_| true)).take(max).map(sink).count()
 }
@@ -96,8 +92,8 @@ fn dropped_slot_is_released() {
     second.push(record(2));
     assert_eq!(queue.try_reserve(1, Priority::Normal).unwrap_err(), TryReserveError::Backpressure);
     assert_eq!((queue.len(), queue.in_use(), queue.capacity()), (2, 2, 2));
-    assert_eq!(queue.pop(|_| true), Some(record(1)));
-    assert_eq!(queue.pop(|_| true), Some(record(2)));
+    assert_eq!(queue.pop(|_| true), Some(vec![record(1)]));
+    assert_eq!(queue.pop(|_| true), Some(vec![record(2)]));
     assert_eq!((queue.pop(|_| true), queue.in_use()), (None, 0));
 }
 
@@ -114,8 +110,8 @@ fn reserved_slots_remain_usable_after_close() {
     );
     slot.push(record(2));
     assert_eq!(queue.in_use(), 2);
-    assert_eq!(queue.pop(|_| true), Some(record(1)));
-    assert_eq!(queue.pop(|_| true), Some(record(2)));
+    assert_eq!(queue.pop(|_| true), Some(vec![record(1)]));
+    assert_eq!(queue.pop(|_| true), Some(vec![record(2)]));
     assert_eq!(queue.in_use(), 0);
 }
 
@@ -157,17 +153,17 @@ fn only_the_first_push_wakes_a_sleeping_loop() {
     let (queue, signal) = queue_with_signal(8);
     let wakeups = || signal.wakeups.load(SeqCst);
     reserve(&queue).unwrap().push(record(1));
-    assert!(!queue.prepare_sleep(|_| true), "should not sleep while a record is queued");
+    assert!(!queue.prepare_sleep(|_| WakeFor::Any), "should not sleep while a record is queued");
     reserve(&queue).unwrap().push(record(2));
     assert_eq!(wakeups(), 0, "an awake loop should not be woken");
     assert_eq!(drain(&queue, 8, drop), 2);
-    assert!(queue.prepare_sleep(|_| true));
+    assert!(queue.prepare_sleep(|_| WakeFor::Any));
     reserve(&queue).unwrap().push(record(3));
     reserve(&queue).unwrap().push(record(4));
     assert_eq!(wakeups(), 1);
     queue.cancel_sleep();
     assert_eq!(drain(&queue, 8, drop), 2);
-    assert!(queue.prepare_sleep(|_| true));
+    assert!(queue.prepare_sleep(|_| WakeFor::Any));
     queue.cancel_sleep();
     reserve(&queue).unwrap().push(record(5));
     assert_eq!(wakeups(), 1, "a loop that woke for another reason should not be woken again");
@@ -199,7 +195,9 @@ fn run_producers(capacity: usize, producers: u64, per_producer: u64, burst: u64)
                             queue.len() == 0 || consumed.load(SeqCst) > before
                         });
                     }
-                    reserve(queue).unwrap().push(record(producer << 32 | number));
+                    let hash = producer << 32 | number;
+                    let record = if number % 7 == 0 { record(hash) } else { key("users", hash) };
+                    reserve(queue).unwrap().push(record);
                 }
             });
         }
@@ -207,13 +205,15 @@ fn run_producers(capacity: usize, producers: u64, per_producer: u64, burst: u64)
             let _end = CloseOnDrop(&queue);
             let mut next = vec![0; usize::try_from(producers).unwrap()];
             while next.iter().sum::<u64>() < producers * per_producer {
-                let count = drain(&queue, 64, |record| {
-                    let from = usize::try_from(record.hash.0 >> 32).unwrap();
-                    assert_eq!(record.hash.0 & 0xffff_ffff, next[from]);
-                    next[from] += 1;
+                let count = drain(&queue, 64, |Entry { record, run }| {
+                    for hash in [record.hash.0].into_iter().chain(run) {
+                        let from = usize::try_from(hash >> 32).unwrap();
+                        assert_eq!(hash & 0xffff_ffff, next[from]);
+                        next[from] += 1;
+                    }
                 });
                 consumed.fetch_add(count, SeqCst);
-                if count == 0 && queue.prepare_sleep(|_| true) {
+                if count == 0 && queue.prepare_sleep(|_| WakeFor::Any) {
                     signal.wait();
                     queue.cancel_sleep();
                 }
@@ -257,7 +257,7 @@ fn high_priority_bypasses_a_full_queue() {
     queue.close();
     assert_eq!(queue.try_reserve(1, Priority::High).unwrap_err(), TryReserveError::Closed(Closed));
     assert!(!queue.is_done(true));
-    assert_eq!(queue.pop(|_| true), Some(high(7)));
+    assert_eq!(queue.pop(|_| true), Some(vec![high(7)]));
     assert_eq!(queue.pop(|priority| priority == Priority::High), None);
     assert_eq!(drain(&queue, 8, drop), 2);
     assert!(queue.is_done(true));
@@ -268,7 +268,7 @@ fn loop_accepting_only_high_priority_ignores_normal_pushes() {
     let (queue, signal) = queue_with_signal(8);
     let wakeups = || signal.wakeups.load(SeqCst);
     reserve(&queue).unwrap().push(record(1));
-    assert!(queue.prepare_sleep(|priority| priority == Priority::High));
+    assert!(queue.prepare_sleep(|it| [WakeFor::Nothing, WakeFor::Any][it as usize]));
     reserve(&queue).unwrap().push(record(2));
     assert_eq!(wakeups(), 0, "a normal record should not wake the loop");
     queue.try_reserve(1, Priority::High).unwrap().push(high(7));
@@ -289,8 +289,8 @@ fn reservation_fails_above_the_text_byte_limit() {
 }
 
 #[test]
-fn run_of_records_wakes_waiters_when_it_passes_the_low_water_mark() {
-    // The first run takes the permits from 160 to 96, past the mark at 150.
+fn drain_wakes_waiters_when_it_passes_the_low_water_mark() {
+    // The first release takes the permits from 160 to 96, past the mark at 150.
     let queue = queue_without_waker(160);
     (0..160).for_each(|hash| reserve(&queue).unwrap().push(record(hash)));
     // Dequeuing 70 records wakes only the 70 oldest waiters, unless the mark wakes them all.
@@ -298,4 +298,74 @@ fn run_of_records_wakes_waiters_when_it_passes_the_low_water_mark() {
     assert_eq!(drain(&queue, 70, drop), 70);
     assert_eq!(queue.in_use(), 90);
     assert!(waiters.into_iter().all(|waiter| waiter.now_or_never().is_some()));
+}
+
+#[test]
+fn run_ends_at_any_other_record_and_counts_each_key() {
+    let queue = queue_without_waker(8);
+    let entries = [
+        vec![key("users", 1), key("users", 2)],
+        vec![record(3)],
+        vec![key("users", 4)],
+        vec![key("carts", 5), key("carts", 6)],
+        vec![Outgoing { text: Some([7].into()), ..key("carts", 7) }],
+        vec![key("users", 8)],
+    ];
+    entries.iter().flatten().for_each(|record| reserve(&queue).unwrap().push(record.clone()));
+    assert_eq!(queue.try_reserve(1, Priority::Normal).unwrap_err(), TryReserveError::Backpressure);
+    let mut left = 8;
+    for entry in entries {
+        assert_eq!((queue.len(), queue.in_use()), (left, left));
+        left -= entry.len();
+        assert_eq!(queue.pop(|_| true), Some(entry));
+    }
+    assert_eq!((queue.pop(|_| true), queue.len(), queue.in_use()), (None, 0, 0));
+}
+
+#[test]
+fn run_is_bounded_and_shared_by_single_and_bulk_pushes() {
+    let queue = queue_without_waker(1_024);
+    reserve(&queue).unwrap().push(key("users", 0));
+    let (users, hashes) = (Namespace::new("users").unwrap(), Vec::from_iter(1..600));
+    queue.try_reserve(hashes.len(), Priority::Normal).unwrap().push_keys(&users, &hashes);
+    let runs = Vec::from_iter(std::iter::from_fn(|| queue.pop(|_| true)));
+    assert_eq!(Vec::from_iter(runs.iter().map(Vec::len)), [RUN_KEYS_MAX, RUN_KEYS_MAX, 88]);
+    assert!(runs.iter().flatten().map(|record| record.hash.0).eq(0..600));
+}
+
+#[test]
+fn write_cannot_ride_ahead_of_a_key() {
+    let queue = queue_without_waker(8);
+    let (mut change, _outcome) = Change::new((None, false), (0, Duration::ZERO));
+    change.riders = Some(Arc::new(Riders::new(Namespace::new("users").unwrap())));
+    reserve(&queue).unwrap().push(key("users", 1));
+    reserve(&queue).unwrap().push(Outgoing { change: Some(Arc::new(change)), ..record(2) });
+    assert!(queue.riders().is_some());
+    reserve(&queue).unwrap().push(key("users", 3));
+    assert!(queue.riders().is_none());
+}
+
+#[test]
+fn gathering_loop_is_woken_only_by_a_due_record() {
+    let urgent = Arc::new(Note { urgent: true, ..Note::default() });
+    let (change, _outcome) = Change::new((None, false), (0, Duration::ZERO));
+    for records in [
+        vec![Outgoing { note: Some(urgent), ..record(1) }],
+        vec![Outgoing { change: Some(Arc::new(change)), ..record(1) }],
+        vec![Outgoing { kind: RecordKind::Namespace, ..record(0) }],
+        vec![Outgoing { text: Some(vec![0; TEXT_BYTES_MAX / 2].into()), ..record(1) }],
+        vec![key("users", 1), record(2), key("users", 3)],
+    ] {
+        let (queue, signal) = queue_with_signal(8);
+        reserve(&queue).unwrap().push(key("users", 0));
+        assert!(queue.prepare_sleep(|_| WakeFor::Due));
+        for record in records {
+            assert_eq!(signal.wakeups.load(SeqCst), 0);
+            reserve(&queue).unwrap().push(record);
+        }
+        assert_eq!(signal.wakeups.load(SeqCst), 1);
+        assert!(!queue.prepare_sleep(|_| WakeFor::Due));
+        drain(&queue, 8, drop);
+        assert!(!queue.has_due());
+    }
 }
