@@ -14,6 +14,7 @@ pub(super) mod causal;
 mod confirmations;
 pub(super) mod crdt;
 mod flushes;
+mod holding;
 pub(super) mod leases;
 pub(super) mod replicated;
 mod staleness;
@@ -97,6 +98,10 @@ struct Publish {
 struct PeerState {
     /// Writes that are published but have no sequence number yet.
     pending: VecDeque<Write>,
+    /// The position in the event order up to which a caller waits for its writes.
+    awaited_order: u64,
+    /// When it last issued a batch.
+    issued_at: Duration,
     applied: BTreeMap<Origin, RangeSet>,
     /// For each key, the oldest version that may be served.
     min_version: Vec<u32>,
@@ -483,6 +488,7 @@ impl Checker {
 
     fn on_issued(&mut self, sim: &Sim, peer: PeerAt, arrival: &Arrival) {
         self.decode_batch(arrival);
+        self.state_mut(peer).issued_at = sim.now();
         let head = self.streams.get(&arrival.origin).map_or(0, |writes| writes.len() as u64);
         if arrival.first.0 != head + 1 {
             self.report(sim, &format!("{peer:?} issued record {} after {head}", arrival.first.0));

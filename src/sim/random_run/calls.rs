@@ -147,6 +147,7 @@ impl Run {
     pub(super) fn request_token(&mut self, peer: PeerAt, key: u32) {
         let min_versions = self.checker.published_by(peer).into();
         let future = Box::pin(self.sim.token(peer));
+        self.checker.awaited(peer);
         self.call(Call { peer, kind: CallKind::IssueToken { key, min_versions, future } });
     }
 
@@ -204,6 +205,7 @@ impl Run {
         let is_published = self.sim.queue(peer).len() > queued;
         if is_published {
             self.checker.published(&self.sim, peer, key, version);
+            self.checker.awaited(peer);
         }
         is_published
     }

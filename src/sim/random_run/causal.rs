@@ -34,7 +34,7 @@ fn run(seed: u64, bug: Option<CausalBug>) -> Outcome {
     let from = WORKLOAD_DURATION.mul_f64(rng.share() / 2.0);
     let to = from + rng.time(PARTITION);
     plan.faults.push(Fault { kind: FaultKind::Split, from, to, seed: rng.bits() });
-    let mut run = Run::new(plan, Expiring::default());
+    let mut run = Run::new(plan, Expiring::default(), Default::default());
     let mut workload = Workload::new(NAMESPACE, seed, bug);
     workload.maintain(0, &mut run.sim);
     run.wait_for_membership();

@@ -82,6 +82,7 @@ impl Run {
                     self.leaving.insert(peer);
                     self.named_peers[name] = None;
                     self.sim.leave(peer);
+                    self.checker.awaited(peer);
                 }
             }
             FaultKind::Readdress => {

@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     fn run() -> Run {
-        Run::new(Plan { keys: 256, ..Plan::new(1) }, Default::default())
+        Run::new(Plan { keys: 256, ..Plan::new(1) }, Default::default(), Default::default())
     }
 
     #[test]
@@ -215,7 +215,11 @@ mod tests {
 
     #[test]
     fn destructor_does_not_use_cache_with_single_flight() {
-        let run = Run::new(Plan { loads_once: true, ..Plan::new(1) }, Default::default());
+        let run = Run::new(
+            Plan { loads_once: true, ..Plan::new(1) },
+            Default::default(),
+            Default::default(),
+        );
         drop(run.misbehaving_item(PeerAt(0), 2));
         assert_eq!(run.sim.cache::<Item>(PeerAt(0), NAMESPACE).stats().fills, 0);
     }

@@ -71,7 +71,9 @@ use super::links::nanos;
 use super::options::{Note, PeerAt, StartOptions};
 use super::rng::Draw;
 use super::world::{CLUSTER, Sim};
+use crate::bugs::Bugs;
 use crate::cache::Cache;
+use crate::mesh::Mesh;
 use crate::publish::EntryOptions;
 use crate::replicated::Replicated;
 use crate::types::Policy;
@@ -97,6 +99,9 @@ const SOCKET_BYTES_TINY: u32 = 16 * 1024;
 /// The state of a run in progress.
 struct Run {
     plan: Plan,
+    send_interval: Duration,
+    /// The injected bugs that are not a [`Plant`].
+    bugs: Bugs,
     sim: Sim,
     checker: Checker,
     rng: Draw,
@@ -151,17 +156,23 @@ fn peer_name(index: usize) -> String {
 /// Executes `plan` and returns its outcome.
 #[must_use]
 pub fn run(plan: Plan) -> Outcome {
-    run_with(plan, Expiring::default())
+    run_with(plan, Expiring::default(), Bugs::default())
+}
+
+/// Like [`run`], with a bug in every peer and its publish queue.
+#[cfg(test)]
+pub(super) fn run_with_bug(plan: Plan, bug: crate::bugs::Bug) -> Outcome {
+    run_with(plan, Expiring::default(), Bugs::of(&[(bug, true)]))
 }
 
 /// Like [`run`], on replicas that never verify the deadline of a late record.
 #[cfg(test)]
 pub(super) fn run_with_unverified_deadlines(plan: Plan) -> Outcome {
-    run_with(plan, Expiring::with_injected_bug())
+    run_with(plan, Expiring::with_injected_bug(), Bugs::default())
 }
 
-fn run_with(plan: Plan, expiring: Expiring) -> Outcome {
-    let mut run = Run::new(plan, expiring);
+fn run_with(plan: Plan, expiring: Expiring, bugs: Bugs) -> Outcome {
+    let mut run = Run::new(plan, expiring, bugs);
     if run.wait_for_membership() {
         run.start_watcher();
         run.run_workload();
@@ -194,7 +205,7 @@ fn run_with(plan: Plan, expiring: Expiring) -> Outcome {
 }
 
 impl Run {
-    fn new(plan: Plan, expiring: Expiring) -> Self {
+    fn new(plan: Plan, expiring: Expiring, bugs: Bugs) -> Self {
         let mut rng = Draw::new(plan.seed);
         let mut sim = Sim::new(rng.bits());
         sim.watch();
@@ -206,6 +217,8 @@ impl Run {
             checker: Checker::new(groups::KEYS_END, hasher, namespace, bound),
             key_names: (0..groups::KEYS_END).map(key_text).collect(),
             entry_options: (0..groups::KEYS_END).map(workload::options_of).collect(),
+            send_interval: plan.send_interval(),
+            bugs,
             plan,
             sim,
             rng,
@@ -262,7 +275,11 @@ impl Run {
         }
         let snapshot = self.snapshot_for(name);
         options.resume = snapshot.as_ref().map(|snapshot| snapshot.positions.clone());
-        let peer = self.sim.start_with(options);
+        let builder = Mesh::builder(CLUSTER).send_interval(self.send_interval);
+        let peer = self.sim.start_from(builder, options);
+        let process = &mut self.sim.processes[peer.0];
+        process.station.peer.bugs = process.station.peer.bugs.union(self.bugs);
+        process.queue.inject(self.bugs);
         self.checker.on_start(&self.sim, peer);
         self.pending_restores.extend(snapshot.map(|snapshot| (peer, snapshot)));
         let cache = self.sim.cache_builder(peer, NAMESPACE);
@@ -311,6 +328,9 @@ impl Run {
             if next_action == Some(next) {
                 self.sim.run_to(next);
                 self.process_events();
+                for peer in self.sim.live() {
+                    self.checker.check_held(&self.sim, peer, self.send_interval);
+                }
                 if let Some(Reverse((_, _, action))) = self.actions.pop() {
                     self.perform(action);
                 }

@@ -16,6 +16,9 @@ const STALENESS_BOUNDS: [Duration; 3] =
 const LOG_AGE: std::ops::Range<Duration> = Duration::from_millis(300)..Duration::from_secs(5);
 /// The range of the time to live and the time to idle.
 const EXPIRY: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_secs(8);
+/// The send intervals to choose from. Long ones hold records back at the workload's low rate.
+const SEND_INTERVALS: [Duration; 3] =
+    [Duration::from_millis(4), Duration::from_millis(30), Duration::from_millis(100)];
 /// The delay before the first fault, so that the workload has started.
 const FAULT_DELAY: Duration = Duration::from_millis(500);
 
@@ -96,6 +99,12 @@ impl Plan {
         plan.pushes = rng.chance(0.4);
         plan.loads_once = rng.chance(0.4);
         plan
+    }
+
+    /// Returns the peers' send interval, which is zero in three runs of four.
+    pub(in crate::sim) fn send_interval(&self) -> Duration {
+        let mut rng = Draw::new(!self.seed);
+        if rng.chance(0.25) { *rng.pick(&SEND_INTERVALS) } else { Duration::ZERO }
     }
 
     /// Returns whether the plan includes a fault of this kind.

@@ -39,6 +39,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// key.
 const INSERT_RATE: f64 = 0.5;
 const BULK_RATE: f64 = 0.004;
+/// In runs with a send interval, the fraction of writes that invalidate several keys in one call.
+const KEY_LIST_RATE: f64 = 0.05;
 /// The number of distinct tags.
 const TAGS: u32 = 8;
 /// The fraction of writes that are abandoned after the source may have changed.
@@ -175,6 +177,9 @@ impl Run {
         if self.rng.chance(ZONE_RATE) {
             return self.invalidate_in_zone(peer);
         }
+        if !self.send_interval.is_zero() && self.rng.chance(KEY_LIST_RATE) {
+            return self.write_key_list(peer);
+        }
         let key = self.pick_key();
         let delay = self.rng.time(COMMIT_DELAY);
         let later = self.sim.now() + delay;
@@ -191,6 +196,20 @@ impl Run {
         let version = self.checker.commit(key);
         let id = self.add_pending(Pending { peer, key, version, handle: Handle::Nothing });
         self.schedule(later, Action::Publish(id));
+    }
+
+    /// Changes a few keys at the source and invalidates them in one call, which forms a run.
+    fn write_key_list(&mut self, peer: PeerAt) {
+        let keys = Vec::from_iter((0..2 + self.rng.below(6)).map(|_| self.pick_key()));
+        let names = keys.iter().map(|&key| &self.key_names[key as usize]);
+        if self.caches[peer.0].invalidate_keys(names).try_now().is_ok() {
+            // No time passes during the call, so the source can change after it.
+            for key in keys {
+                let version = self.checker.commit(key);
+                self.checker.published(&self.sim, peer, key, version);
+            }
+            self.sim.wake(peer);
+        }
     }
 
     /// Changes many keys at the source and invalidates them at once: by tag, prefix, pattern or

@@ -21,6 +21,7 @@ mod fleet;
 mod gateway_failover;
 #[cfg(feature = "regions")]
 mod gateways;
+mod gathering;
 mod health;
 mod injected_bugs;
 mod joining;
