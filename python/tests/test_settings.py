@@ -95,6 +95,14 @@ def test_variable_that_is_not_obeyed_is_named_and_changes_nothing(monkeypatch, c
     assert not any(name in warning for name in ("REGION", "BROKER", "HTTP")), warning
 
 
+@pytest.mark.parametrize(("text", "is_obeyed"), [("4ms", True), ("4", False)])
+def test_send_interval_is_obeyed_or_named_with_its_remedy(monkeypatch, cache, text, is_obeyed):
+    monkeypatch.setenv("WEFT_SEND_INTERVAL", text)
+    assert weft.ready()
+    warnings = [it for it in weft.status().warnings if "WEFT_SEND_INTERVAL" in it]
+    assert ["use 0 to 100ms" in it for it in warnings] == ([] if is_obeyed else [True]), warnings
+
+
 def test_other_hosts_need_a_key(cache):
     weft.configure(bind="0.0.0.0")
     with pytest.raises(ValueError, match="WEFT_KEY_FILE is missing"):

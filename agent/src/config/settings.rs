@@ -193,6 +193,14 @@ settings! {
         let interval = probe_interval.map(|time| time.map(weft::text::duration::format));
         print::optional(&interval, "from the profile")
     };
+    /// Least time between packets with this peer's records, up to 100ms [default: 0s]
+    ///
+    /// A few milliseconds, such as 4ms, save CPU time on every peer and delay invalidations by up to
+    /// that long. A record is not delayed if none was sent in the last interval, if it has high
+    /// priority, or if a caller waits for it.
+    SEND_INTERVAL = flag("send-interval", Text, "DURATION"),
+    send_interval: Duration = text_or(Duration::ZERO, value::send_interval)
+        => print::duration(send_interval);
 
     ["Replication"]
     /// Namespace to replicate on this peer; repeatable
@@ -505,6 +513,7 @@ impl AgentConfig {
             .fetch_log(!self.sinks.is_empty())
             .horizon_policy(self.horizon.value)
             .failure_detector(self.failure_detector.value)
+            .send_interval(self.send_interval.value)
             .health_rules(self.health_rules());
         if let Some(bytes) = self.resp.log_bytes(self.replicated_limit.value) {
             builder = builder.log_bytes(bytes);
@@ -780,6 +789,7 @@ mod tests {
         let flags = flags(&[
             "--failure-detector=WAN",
             "--probe-interval=3s",
+            "--send-interval=4ms",
             "--health-min-success-rate=50%",
             "--health-max-pending=7",
             "--health-max-latency=1s",
@@ -789,6 +799,7 @@ mod tests {
         for field in [
             "failure_detector: Wan",
             "probe_interval: Some(3s)",
+            "send_interval: 4ms",
             "success_rate: 0.5, pending: 7, latency: 1s",
         ] {
             assert!(builder.contains(field), "{field}: {builder}");
@@ -821,6 +832,7 @@ insecure = true                          # --insecure
 horizon = \"available\"                    # default
 failure-detector = \"lan\"                 # default
 # probe-interval: from the profile       # default
+send-interval = \"0s\"                     # default
 replicated = []                          # default
 # replicated-dir: none                   # default
 replicated-limit = \"256MiB\"              # default

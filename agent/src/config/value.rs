@@ -7,7 +7,7 @@ use std::time::Duration;
 use weft::Scope;
 pub(super) use weft::setting::value::{
     address, bind, cluster, failure_detector, horizon, label, member_count, probe_interval,
-    reachable, switch, without_scheme,
+    reachable, send_interval, switch, without_scheme,
 };
 use weft::text::{excerpt, list, trim};
 use weft_proto::id::{Namespace, PeerName};

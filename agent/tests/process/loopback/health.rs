@@ -234,6 +234,7 @@ async fn health_and_detector_settings_out_of_range_are_rejected() {
     for (flag, remedy) in [
         ("--failure-detector=fast", "use local, lan or wan"),
         ("--probe-interval=500", "use 100ms to 10s"),
+        ("--send-interval=4", "use 0 to 100ms"),
         ("--health-min-success-rate=95", "such as 0.95, or 95%"),
         ("--health-min-success-rate=NaN", "such as 0.95, or 95%"),
         ("--health-max-pending=-1", "whole number"),
