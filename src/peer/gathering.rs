@@ -18,6 +18,8 @@ const BURST_PAUSE: Duration = Duration::from_millis(1);
 /// message at full speed.
 const LARGE_BURST_RECORDS: usize = 256;
 const LARGE_BURST_PAUSE: Duration = Duration::from_millis(4);
+/// The same over UDP, where only a publisher near full speed gains more than the latency costs.
+const LARGE_UDP_BURST_RECORDS: usize = 1_024;
 /// The pause after any record while the broker is disconnected. Larger batches take less of the log
 /// and are fetched faster afterwards.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(5);
@@ -67,7 +69,8 @@ impl Gathering {
         }
         let pause = match (self.carrier, std::mem::take(&mut self.burst_records)) {
             (Carrier::Broker { is_connected: false }, _) => OUTAGE_PAUSE,
-            (Carrier::Broker { .. }, LARGE_BURST_RECORDS..) => LARGE_BURST_PAUSE,
+            (Carrier::Broker { .. }, LARGE_BURST_RECORDS..)
+            | (Carrier::Udp, LARGE_UDP_BURST_RECORDS..) => LARGE_BURST_PAUSE,
             (Carrier::Broker { .. } | Carrier::Udp, BURST_RECORDS..) => BURST_PAUSE,
             _ => Duration::ZERO,
         };
@@ -95,7 +98,8 @@ mod tests {
         assert_eq!(pause_after(BROKER, &[(63, 0); 10]), None);
         assert_eq!(pause_after(BROKER, &[(64, 0)]), Some(BURST_PAUSE));
         assert_eq!(pause_after(BROKER, &[(256, 0)]), Some(LARGE_BURST_PAUSE));
-        assert_eq!(pause_after(Carrier::Udp, &[(256, 0)]), Some(BURST_PAUSE));
+        assert_eq!(pause_after(Carrier::Udp, &[(1_023, 0)]), Some(BURST_PAUSE));
+        assert_eq!(pause_after(Carrier::Udp, &[(1_024, 0)]), Some(LARGE_BURST_PAUSE));
         assert_eq!(pause_after(Carrier::None, &[(256, 0)]), None);
         let outage = Carrier::Broker { is_connected: false };
         assert_eq!(pause_after(outage, &[(1, 0)]), Some(OUTAGE_PAUSE));

@@ -1,8 +1,8 @@
 //! The assembly of a peer, without I/O: a [`Peer`] with its commands, watchers and views.
 //!
 //! The event loop and the simulator both drive a [`Station`], and a `Mesh` is a handle to one.
-//! Application threads never access the state machine. They push to a bounded lock-free queue and
-//! read atomically swapped snapshots.
+//! Application threads never access the state machine. They push to a bounded queue and read
+//! atomically swapped snapshots.
 
 mod diagnostics;
 mod feed;

@@ -460,7 +460,8 @@ impl MeshBuilder {
     ///
     /// Records that follow a packet within the interval share the next one. This saves CPU time and
     /// bytes on every peer, but other peers serve an old value for up to the interval longer, and a
-    /// crash loses the records that are held back. The horizon never passes such a record.
+    /// crash loses the records that are held back. Their horizons wait for those records, so
+    /// keep the interval well below any staleness bound.
     ///
     /// A record is not delayed if none was sent in the last interval, if it has high priority, or if
     /// a caller waits for it: for acknowledgements, a consistency token, a replicated write or the

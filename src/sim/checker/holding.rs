@@ -6,8 +6,8 @@ use super::Checker;
 use crate::sim::options::PeerAt;
 use crate::sim::world::Sim;
 
-/// The pause after a burst, which peers without a send interval make too.
-const BURST_PAUSE: Duration = Duration::from_millis(1);
+/// The longest pause after a burst, which peers without a send interval make too.
+const BURST_PAUSE: Duration = Duration::from_millis(4);
 
 impl Checker {
     /// Records that a caller waits for everything that `peer` has published so far.
@@ -25,12 +25,13 @@ impl Checker {
             return;
         }
         let silence = sim.now() - state.issued_at;
+        // A slewed clock loses up to a tenth.
+        let silence_max = interval.max(BURST_PAUSE) * 9 / 8;
         if oldest.order <= state.awaited_order
             || state.pending.iter().any(|write| write.options.high_priority)
         {
             self.report(sim, &format!("{peer:?} holds back an awaited or high-priority record"));
-        // A slewed clock loses up to a tenth.
-        } else if silence > interval.max(BURST_PAUSE) * 9 / 8 {
+        } else if silence > silence_max {
             self.report(sim, &format!("{peer:?} holds back a record {silence:?} after a batch"));
         }
     }

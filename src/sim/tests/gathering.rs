@@ -53,7 +53,7 @@ impl Pair {
 
     /// Invalidates `keys` in one call, and returns the number of records that stay queued.
     fn invalidate(&mut self, keys: std::ops::Range<usize>) -> usize {
-        self.writer.invalidate_keys(keys.map(|key| key.to_string())).try_now().unwrap();
+        assert_eq!(self.writer.invalidate_keys(keys.map(|key| key.to_string())).try_now(), Ok(()));
         self.queued_after(Duration::ZERO)
     }
 
