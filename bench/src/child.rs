@@ -5,7 +5,9 @@
 //! to all systems; system-specific code is behind the traits in [`system`].
 
 use std::io::{self, BufRead};
+use std::ops::Range;
 use std::process;
+use std::slice::Chunks;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -81,10 +83,10 @@ fn publish(task: &Task, instructions: &Channel<Instruction>) -> anyhow::Result<(
     emit(&Event::Ready);
     wait_for(instructions, Instruction::Go)?;
     // Publish on a separate thread, so that a blocked publisher can still report.
-    let worker = (Arc::clone(&calls), assigned.clone(), task.rate);
+    let worker = (Arc::clone(&calls), assigned.clone(), task.rate, task.keys_per_call);
     let publishing = thread::Builder::new().name("publish".into()).spawn(move || {
-        let (calls, assigned, rate) = worker;
-        match publish_keys(publisher.as_mut(), &assigned, rate, &calls) {
+        let (calls, assigned, rate, keys_per_call) = worker;
+        match publish_keys(publisher.as_mut(), assigned.chunks(keys_per_call), rate, &calls) {
             Ok(()) => emit(&Event::Published),
             Err(error) => emit(&Event::Failed { message: format!("{error:#}") }),
         }
@@ -116,7 +118,8 @@ struct Call {
     duration: u64,
 }
 
-/// Timings of publish calls, written by the publishing thread and read by the reporting thread.
+/// Timings of the call that published each key, written by the publishing thread and read by the
+/// reporting thread.
 struct CallLog {
     started: Vec<AtomicU64>,
     duration: Vec<AtomicU64>,
@@ -125,7 +128,7 @@ struct CallLog {
 }
 
 impl CallLog {
-    /// Preallocates and touches space for `count` calls, so that page faults are not measured.
+    /// Preallocates and touches space for `count` keys, so that page faults are not measured.
     fn new(count: usize) -> Self {
         let preallocate = || (0..count).map(|_| AtomicU64::new(1)).collect();
         Self {
@@ -136,15 +139,17 @@ impl CallLog {
         }
     }
 
-    fn record(&self, index: usize, start: u64, end: u64) {
-        self.started[index].store(start, Relaxed);
-        self.duration[index].store(end - start, Relaxed);
+    fn record(&self, keys: Range<usize>, start: u64, end: u64) {
+        for index in keys.clone() {
+            self.started[index].store(start, Relaxed);
+            self.duration[index].store(end - start, Relaxed);
+        }
         // Release: pairs with the load in `stop`, which must see the timings that this count
         // covers.
-        self.done.store(index + 1, Release);
+        self.done.store(keys.end, Release);
     }
 
-    /// Stops the publisher before its next call, and returns the calls that have completed.
+    /// Stops the publisher before its next call, and returns the call of each published key.
     fn stop(&self) -> Vec<Call> {
         // Relaxed: the flag does not publish any other data.
         self.stopped.store(true, Relaxed);
@@ -162,14 +167,15 @@ impl CallLog {
 
 fn publish_keys(
     publisher: &mut dyn Publisher,
-    assigned: &[Key],
+    assigned: Chunks<'_, Key>,
     rate: u64,
     calls: &CallLog,
 ) -> anyhow::Result<()> {
     sys::precise_timers();
     let mut now = sys::monotonic_nanos();
     let pacer = Pacer::new(now, rate);
-    for (index, key) in assigned.iter().enumerate() {
+    let mut index = 0;
+    for keys in assigned {
         if calls.stopped.load(Relaxed) {
             return Ok(());
         }
@@ -177,13 +183,14 @@ fn publish_keys(
             pacer.wait(index as u64);
             now = sys::monotonic_nanos();
         }
-        publisher.publish(key)?;
+        publisher.publish(keys)?;
         if rate > 0 {
             publisher.flush()?;
         }
         // At full speed, one call's end is the next one's start, which saves a clock read.
         let end = sys::monotonic_nanos();
-        calls.record(index, now, end);
+        calls.record(index..index + keys.len(), now, end);
+        index += keys.len();
         now = end;
     }
     publisher.flush()

@@ -40,6 +40,8 @@ pub(crate) struct RunSpec {
     pub(crate) records: usize,
     /// Records per second over all publishers, or 0 for full speed.
     pub(crate) rate: u64,
+    /// Keys in each publish call, and in each message of a broker.
+    pub(crate) keys_per_call: usize,
     /// Seed for generating the keys.
     pub(crate) seed: u64,
     /// Records still missing after this time count as lost.
@@ -163,6 +165,7 @@ fn tasks(spec: &RunSpec, system: System, addresses: &[SocketAddr], directory: &P
                 first,
                 count,
                 rate: rate_per_publisher(spec.rate, spec.publishers),
+                keys_per_call: spec.keys_per_call,
                 seed: spec.seed,
                 addresses: addresses.to_vec(),
                 regions: Vec::new(),
@@ -252,6 +255,7 @@ mod tests {
             publishers: 3,
             records: 100,
             rate: 2,
+            keys_per_call: 1,
             seed: 1,
             timeout: Duration::from_secs(1),
         }

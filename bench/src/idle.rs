@@ -54,6 +54,7 @@ pub(crate) fn measure(peers: usize, duration: Duration) -> anyhow::Result<IdleCo
             first: 0,
             count: 0,
             rate: 0,
+            keys_per_call: 1,
             seed: 0,
             addresses: addresses.clone(),
             regions: Vec::new(),

@@ -10,6 +10,9 @@ pub(crate) const KEY_BYTES: usize = 15;
 
 pub(crate) type Key = [u8; KEY_BYTES];
 
+/// The most keys in one publish call, whose message must fit in a subscriber's read buffer.
+pub(crate) const KEYS_PER_CALL_MAX: u16 = 10_000;
+
 /// The cluster name, which determines the hash function.
 pub(crate) const CLUSTER: &str = "weft-bench";
 /// Cluster key of an encrypted mesh. It is not secret, because it is used only locally during a

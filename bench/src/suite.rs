@@ -16,6 +16,7 @@ use hdrhistogram::Histogram;
 use crate::baseline::{self, Baseline};
 use crate::chart::{self, Line, Panel};
 use crate::cluster::{self, RunSpec};
+use crate::keys::KEYS_PER_CALL_MAX;
 use crate::network::{LinkConfig, Network};
 use crate::progress::Progress;
 use crate::report::{self, Compared, Measurements, Report};
@@ -50,6 +51,11 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000, 0],
           default_value_if("network", ArgPredicate::IsPresent, "1000"))]
     rate: Vec<u64>,
+    /// Number of keys in each call. With more than one, Weft uses invalidate_keys, and NATS and
+    /// Redis get the same keys in one message. Every key counts as a record.
+    #[arg(long, value_name = "COUNT", default_value_t = 1,
+          value_parser = clap::value_parser!(u16).range(1..=i64::from(KEYS_PER_CALL_MAX)))]
+    keys_per_call: u16,
     /// Run each process, including servers, on its own simulated host with this one-way delay, such
     /// as 250us or 2ms. Requires root.
     #[arg(long, value_name = "TIME", value_parser = delay)]
@@ -119,6 +125,7 @@ impl Options {
             publishers: usize::from(self.publishers),
             records: self.records(rate),
             rate,
+            keys_per_call: usize::from(self.keys_per_call),
             seed: self.seed,
             timeout: Duration::from_secs(self.timeout),
         }
@@ -235,6 +242,7 @@ fn build_report(
     let acked = rounds.get(&System::WeftAcked).zip(rounds.get(&System::Weft));
     Report {
         rate,
+        keys_per_call: (options.keys_per_call > 1).then_some(options.keys_per_call),
         rounds: options.rounds(),
         sealed_share: encrypted.and_then(|(system, base)| {
             report::throughput_ratio(&system.measurements, &base.measurements)

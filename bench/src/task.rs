@@ -127,6 +127,8 @@ pub(crate) struct Task {
     pub(crate) count: usize,
     /// Records per second that this process publishes, or 0 for full speed.
     pub(crate) rate: u64,
+    /// Keys in each publish call, and in each message of a broker.
+    pub(crate) keys_per_call: usize,
     /// Seed for generating the keys.
     pub(crate) seed: u64,
     /// Each region's server or, without servers, each peer's address in index order.

@@ -89,6 +89,22 @@ fn cluster_measures_encrypted_weft_by_default() {
     assert!(number(&report, "/peers_compared/weft-sealed/records_per_second") > 0.0, "{report}");
 }
 
+#[test]
+fn cluster_gives_every_system_the_same_keys_per_call() {
+    // The last call has only 50 keys.
+    let flags = "cluster --rate 0 --records 1050 --rounds 1 --keys-per-call 100";
+    let report = report(&format!("{flags} --systems weft-sealed,nats,redis"), &["nats"]);
+    assert_eq!(report["keys_per_call"], 100);
+    let path = |system: &str, field: &str| format!("/peers_compared/{system}/{field}");
+    for (index, broker) in ["nats", "redis"].into_iter().enumerate() {
+        assert_eq!(number(&report, &path(broker, "records")), 1050.0);
+        // A key has 15 bytes, and a message of its own would take more than 30.
+        assert!(number(&report, &path(broker, "wire_bytes_per_record")) < 20.0, "{report}");
+        let [weft, broker] = ["weft-sealed", broker].map(|it| path(it, "records_per_second"));
+        assert_ratio(&report, index, None, [&weft, &broker]);
+    }
+}
+
 /// Runs one broker benchmark with a light load and returns its report for each broker.
 fn broker_reports(flags: &str) -> Vec<Value> {
     let load = "--rate 100 --region-rate 100 --records 5000 --rounds 1";

@@ -126,6 +126,7 @@ impl Options {
             publishers: 1,
             records: self.records as usize,
             rate: 0,
+            keys_per_call: 1,
             seed: 1,
             timeout: Duration::from_secs(self.timeout),
         };

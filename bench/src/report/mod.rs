@@ -198,6 +198,9 @@ pub(crate) enum Compared {
 pub(crate) struct Report {
     /// Requested records per second, or 0 for full speed.
     pub(crate) rate: u64,
+    /// Keys in each publish call and broker message, if there are several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) keys_per_call: Option<u16>,
     /// Number of rounds over which medians were taken.
     pub(crate) rounds: usize,
     /// Weft's results, flattened into the top level. `None` if Weft was not selected.
@@ -247,6 +250,11 @@ impl Report {
     #[must_use]
     pub(crate) fn targets(&self, delay: Option<Duration>) -> Vec<Target> {
         let targets = match (self.rate, delay) {
+            (0, None) if self.keys_per_call.is_some() => {
+                [System::Nats, System::Redis].map(|broker| {
+                    self.paired("records/s at full speed", broker, |run| run.records_per_second)
+                })
+            }
             (0, None) => [self.throughput_target(), self.bytes_target()],
             (1.., Some(delay)) => [self.latency_target(delay), None],
             _ => [None, None],
@@ -267,6 +275,16 @@ impl Report {
         let ratio = weft.records_per_second / nats.records_per_second;
         let range = self.range(System::Nats.name(), |run| run.records_per_second);
         Some(Target::at_least(what, THROUGHPUT_RATIO_MIN, ratio).with_range(range))
+    }
+
+    /// Reports the median over rounds of encrypted Weft's `value` divided by `base`'s.
+    fn paired(&self, what: &str, base: System, value: fn(&Measurements) -> f64) -> Option<Target> {
+        let runs =
+            |system: System| self.complete(system).and_then(|_| self.runs.get(system.name()));
+        let pairs = runs(System::WeftSealed)?.iter().zip(runs(base)?);
+        let ratio = median(pairs.map(|(weft, base)| value(weft) / value(base)))?;
+        let what = format!("{what}: weft-sealed / {}", base.name());
+        Some(Target::reported(what, ratio).with_range(self.range(base.name(), value)))
     }
 
     /// Returns the range over rounds of encrypted Weft's `value` relative to `base`'s.
@@ -304,10 +322,13 @@ impl Report {
     #[must_use]
     pub(crate) fn table(&self) -> String {
         let mut text = String::new();
-        let rate_label = match self.rate {
+        let mut rate_label = match self.rate {
             0 => "full speed".to_owned(),
             rate => format!("{} records/s", thousands(to_f64(rate))),
         };
+        if let Some(keys) = self.keys_per_call {
+            write!(rate_label, ", {keys} keys per call and message").ok();
+        }
         let rounds = match self.rounds {
             1 => "1 round".to_owned(),
             count => format!("medians of {count} rounds"),

@@ -22,6 +22,7 @@ fn report(weft: Option<Measurements>) -> Report {
     let skipped = Compared::Skipped { skipped: "redis-server is not installed".into() };
     Report {
         rate: 0,
+        keys_per_call: None,
         rounds: 3,
         weft,
         peers_compared: BTreeMap::from([

@@ -20,8 +20,8 @@ pub(crate) use weft::App;
 
 /// The publishing side of a system.
 pub(crate) trait Publisher: Send {
-    /// Removes `key` from the local cache and publishes its invalidation.
-    fn publish(&mut self, key: &Key) -> anyhow::Result<()>;
+    /// Removes `keys` from the local cache and publishes their invalidation, in one call.
+    fn publish(&mut self, keys: &[Key]) -> anyhow::Result<()>;
 
     /// Sends any buffered invalidations.
     fn flush(&mut self) -> anyhow::Result<()>;

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use super::tcp::{self, Frame, Protocol, TcpPublisher, TcpSubscriber};
-use crate::keys::{KEY_BYTES, Key, NAMESPACE};
+use crate::keys::{Key, NAMESPACE};
 use crate::task::Task;
 
 /// The NATS client protocol.
@@ -42,10 +42,10 @@ impl Protocol for Nats {
         Ok(Some((header_len, if line == b"PING" { Frame::Ping } else { Frame::Other })))
     }
 
-    fn encode(key: &Key, out: &mut Vec<u8>) {
-        write!(out, "PUB {NAMESPACE} {KEY_BYTES}\r\n")
+    fn encode(payload: &[u8], out: &mut Vec<u8>) {
+        write!(out, "PUB {NAMESPACE} {}\r\n", payload.len())
             .expect("invariant: writing to a Vec cannot fail");
-        out.extend_from_slice(key);
+        out.extend_from_slice(payload);
         out.extend_from_slice(b"\r\n");
     }
 

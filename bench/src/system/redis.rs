@@ -5,7 +5,7 @@ use std::io::Write;
 use anyhow::bail;
 
 use super::tcp::{self, Frame, Protocol, TcpPublisher, TcpSubscriber};
-use crate::keys::{KEY_BYTES, Key, NAMESPACE};
+use crate::keys::{Key, NAMESPACE};
 use crate::task::Task;
 
 /// The Redis Pub/Sub protocol.
@@ -50,11 +50,11 @@ impl Protocol for Redis {
         }
     }
 
-    fn encode(key: &Key, out: &mut Vec<u8>) {
-        let length = NAMESPACE.len();
-        write!(out, "*3\r\n$7\r\nPUBLISH\r\n${length}\r\n{NAMESPACE}\r\n${KEY_BYTES}\r\n")
+    fn encode(payload: &[u8], out: &mut Vec<u8>) {
+        let (length, bytes) = (NAMESPACE.len(), payload.len());
+        write!(out, "*3\r\n$7\r\nPUBLISH\r\n${length}\r\n{NAMESPACE}\r\n${bytes}\r\n")
             .expect("invariant: writing to a Vec cannot fail");
-        out.extend_from_slice(key);
+        out.extend_from_slice(payload);
         out.extend_from_slice(b"\r\n");
     }
 

@@ -16,7 +16,7 @@ use anyhow::{Context, bail};
 use weft_proto::id::KeyHasher;
 
 use super::{App, AppliedLog, Publisher, Receiver, StopSignal, TrafficProbe};
-use crate::keys::{self, Key};
+use crate::keys::{self, KEY_BYTES, KEYS_PER_CALL_MAX, Key};
 use crate::sys;
 use crate::task::{Task, Traffic};
 
@@ -33,6 +33,8 @@ const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time allowed for the server to respond to the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+const _: () = assert!(KEYS_PER_CALL_MAX as usize * KEY_BYTES < READ_BYTES * 3 / 4);
+
 /// A frame received from a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame<'a> {
@@ -48,8 +50,8 @@ pub(super) enum Frame<'a> {
 pub(super) trait Protocol: Send + 'static {
     /// Decodes the first frame and returns it with its length, or `None` if it is incomplete.
     fn decode(bytes: &[u8]) -> anyhow::Result<Option<(usize, Frame<'_>)>>;
-    /// Appends the frame that publishes `key`.
-    fn encode(key: &Key, out: &mut Vec<u8>);
+    /// Appends the frame that publishes `payload`, which is one or more keys without separators.
+    fn encode(payload: &[u8], out: &mut Vec<u8>);
     /// The response to [`Frame::Ping`].
     const PONG: &'static [u8];
 }
@@ -127,9 +129,9 @@ fn drain_responses<P: Protocol>(mut stream: TcpStream, pinged: &AtomicBool) {
 }
 
 impl<P: Protocol> Publisher for TcpPublisher<P> {
-    fn publish(&mut self, key: &Key) -> anyhow::Result<()> {
-        self.app.cache.invalidate(key).local().expect("key should be within the length limit");
-        P::encode(key, &mut self.out);
+    fn publish(&mut self, keys: &[Key]) -> anyhow::Result<()> {
+        self.app.invalidate(keys).local().expect("key should be within the length limit");
+        P::encode(keys.as_flattened(), &mut self.out);
         if self.out.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -178,14 +180,15 @@ impl<P: Protocol> Receiver for TcpSubscriber<P> {
             }
             let mut pinged = false;
             buffer.frames::<P>(|frame| match frame {
-                Frame::Message(key) => {
+                Frame::Message(payload) => {
+                    // A truncated key is never applied, so it counts as lost.
+                    let (keys, _) = payload.as_chunks();
                     self.app
-                        .cache
-                        .invalidate(key)
+                        .invalidate(keys)
                         .local()
                         .expect("key should be within the length limit");
-                    hashes.push(self.hasher.hash(key).0);
-                    if hashes.len() == TIMESTAMP_BATCH {
+                    hashes.extend(keys.iter().map(|key| self.hasher.hash(key).0));
+                    if hashes.len() >= TIMESTAMP_BATCH {
                         applied.record(&hashes, sys::monotonic_nanos());
                         hashes.clear();
                     }

@@ -14,7 +14,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use weft::{
-    BatchWatch, Cache, Gateway, Key as MeshKey, Mesh, RecordKind, Status, WatchBatch, WatchFilter,
+    BatchWatch, Cache, Gateway, Invalidate, Key as MeshKey, Mesh, RecordKind, Status, WatchBatch,
+    WatchFilter,
 };
 
 use super::{AppliedLog, Publisher, Receiver, StopSignal, TrafficProbe};
@@ -166,6 +167,15 @@ impl App {
         )
     }
 
+    /// Prepares the call that an application would make for one key or for several.
+    #[inline]
+    pub(super) fn invalidate<'a>(&'a self, keys: &'a [Key]) -> Invalidate<'a, &'a Key> {
+        match keys {
+            [key] => self.cache.invalidate(key),
+            _ => self.cache.invalidate_keys(keys),
+        }
+    }
+
     /// Returns a probe for this member's traffic. It must be called outside of any tokio runtime.
     pub(crate) fn wire_probe(&self) -> anyhow::Result<TrafficProbe> {
         let (mesh, runtime) = (self.mesh.clone(), runtime()?);
@@ -224,7 +234,7 @@ fn runtime() -> std::io::Result<Runtime> {
 /// A member that publishes invalidations.
 pub(super) struct MeshPublisher {
     app: App,
-    /// Acknowledgements to wait for after each record.
+    /// Acknowledgements to wait for after each call.
     acks: Option<usize>,
 }
 
@@ -236,8 +246,8 @@ impl MeshPublisher {
 }
 
 impl Publisher for MeshPublisher {
-    fn publish(&mut self, key: &Key) -> anyhow::Result<()> {
-        let invalidate = self.app.cache.invalidate(key);
+    fn publish(&mut self, keys: &[Key]) -> anyhow::Result<()> {
+        let invalidate = self.app.invalidate(keys);
         if let Some(peers) = self.acks {
             self.app.runtime.block_on(invalidate.acked(peers).into_future())?;
             return Ok(());
