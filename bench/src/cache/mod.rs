@@ -122,6 +122,13 @@ fn percent(text: &str) -> Result<f64, String> {
     Err("the size must be greater than 0 and at most 100 percent".to_owned())
 }
 
+/// Throughput scenarios with default settings and an application's value type.
+const DEFAULT_SCENARIOS: [Scenario; 4] = [
+    Scenario::DefaultHit1k,
+    Scenario::DefaultHit10k,
+    Scenario::DefaultReload,
+    Scenario::DefaultMixed,
+];
 /// Throughput scenarios for caches with expiry and single-flight loads.
 const LOADING_SCENARIOS: [Scenario; 4] =
     [Scenario::TtlHit1k, Scenario::TtlHit10k, Scenario::TtlHit10kDefault, Scenario::LoadMiss];
@@ -266,12 +273,20 @@ fn measure_speed(
     let text = [selected(&LOADING_SCENARIOS), selected(&STRING_KEY_SCENARIOS)].concat();
     let (structs, numbers) =
         (selected(&[Scenario::Mixed80Struct]), selected(&INTEGER_KEY_SCENARIOS));
-    let scenario_count = text.len() + structs.len() + numbers.len();
+    let defaults = selected(&DEFAULT_SCENARIOS);
+    let scenario_count = defaults.len() + text.len() + structs.len() + numbers.len();
     if scenario_count == 0 {
         return Ok(());
     }
     let progress = RefCell::new(Progress::new(scenario_count * config.rounds));
     let step = |label: &str| progress.borrow_mut().step(label);
+    for scenario in defaults {
+        let count = options.keys().min(speed::MANY_ENTRIES);
+        let keys = workload::text_keys(options.seed, count);
+        let dataset = Dataset { keys, values: workload::users(count) };
+        let rows = speed::measure(scenario, contender::loading(), &dataset, config, &step)?;
+        results.speed.push((scenario, rows));
+    }
     let text_keys = || workload::text_keys(options.seed, options.keys());
     for scenario in structs {
         let dataset = Dataset { keys: text_keys(), values: workload::users(options.keys()) };

@@ -6,6 +6,16 @@ use clap::ValueEnum;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(crate) enum Scenario {
+    /// Get one of 1,000 random keys, with default settings, a time to live and struct values.
+    #[value(name = "default_hit_1k")]
+    DefaultHit1k,
+    /// Like default_hit_1k, with 10,000 keys.
+    #[value(name = "default_hit_10k")]
+    DefaultHit10k,
+    /// Like default_hit_10k, but invalidate each key and load it again.
+    DefaultReload,
+    /// Like default_hit_10k, with a Zipf 0.99 distribution and 20 % overwrites.
+    DefaultMixed,
     /// Get one of 1,000 random keys from a cache with a time to live.
     #[value(name = "ttl_hit_1k")]
     TtlHit1k,
@@ -57,6 +67,10 @@ impl Scenario {
     #[must_use]
     pub(crate) fn name(self) -> &'static str {
         match self {
+            Self::DefaultHit1k => "default_hit_1k",
+            Self::DefaultHit10k => "default_hit_10k",
+            Self::DefaultReload => "default_reload",
+            Self::DefaultMixed => "default_mixed",
             Self::TtlHit1k => "ttl_hit_1k",
             Self::TtlHit10k => "ttl_hit_10k",
             Self::TtlHit10kDefault => "ttl_hit_10k_default",
@@ -83,6 +97,12 @@ impl Scenario {
     #[must_use]
     pub(crate) fn title(self) -> &'static str {
         match self {
+            Self::DefaultHit1k => "default settings, 1,000 structs with a TTL, cloned reads",
+            Self::DefaultHit10k => "default settings, 10,000 structs with a TTL, cloned reads",
+            Self::DefaultReload => {
+                "default settings, 10,000 structs with a TTL, invalidate and load"
+            }
+            Self::DefaultMixed => "default settings, 10,000 structs with a TTL, 20 % overwrites",
             Self::TtlHit1k => "1,000 random string keys with a TTL, cloned reads",
             Self::TtlHit10k => "10,000 random string keys with a TTL, cloned reads",
             Self::TtlHit10kDefault => "10,000 random string keys with a TTL, default capacity",

@@ -14,7 +14,9 @@ use anyhow::bail;
 use hdrhistogram::Histogram;
 
 use super::contender::slice::{Operation, Plan, SliceResult, latency_histogram};
-use super::contender::{Benchmark, BuildResult, COPY, Capacity, ContenderSpec, Kind};
+use super::contender::{
+    Benchmark, BuildResult, COPY, Capacity, ContenderSpec, DEFAULT_CAPACITY, Kind,
+};
 use super::row::Row;
 use super::scenario::Scenario;
 use super::types::{Key, Value};
@@ -25,14 +27,12 @@ use crate::sys;
 /// Number of entries in the hot-key scenarios.
 const HOT_ENTRIES: usize = 1_000;
 /// Number of entries in the scenarios whose keys outgrow the CPU's nearest caches.
-const MANY_ENTRIES: usize = 10_000;
+pub(crate) const MANY_ENTRIES: usize = 10_000;
 /// Capacity relative to the key count when all keys must stay resident. The headroom allows for
 /// unevenly filled shards.
 const CAPACITY_PERCENT: usize = 125;
 /// Eviction scenarios have capacity for one tenth of the keys.
 const SMALL_CAPACITY_DIVISOR: usize = 10;
-/// Weft's capacity if none is set.
-const DEFAULT_CAPACITY: usize = 1_000_000;
 /// One round in this many also times individual operations.
 const LATENCY_ROUND_EVERY: usize = 4;
 /// Removals per second in the storm scenario.
@@ -103,9 +103,7 @@ pub(crate) fn measure<K: Key, V: Value>(
                 bail!("interrupted");
             }
             let subject = &mut subjects[index as usize];
-            if setup.operation != Operation::GetOrInsert
-                && (1..=MANY_ENTRIES).contains(&setup.preloaded)
-            {
+            if scenario != Scenario::Storm && (1..=MANY_ENTRIES).contains(&setup.preloaded) {
                 subject.cache = build(&subject.spec, &setup)?;
             }
             run_round(subject, &setup, config, round);
@@ -138,7 +136,12 @@ fn setup<K: Key, V: Value>(
     let (operation, writes, preloaded, capacity) = match scenario {
         Scenario::TtlHit1k => (Operation::Clone, 0.0, hot, with_headroom(hot)),
         Scenario::TtlHit10k => (Operation::Clone, 0.0, many, with_headroom(many)),
-        Scenario::TtlHit10kDefault => (Operation::Clone, 0.0, many, DEFAULT_CAPACITY),
+        Scenario::DefaultHit1k => (Operation::Clone, 0.0, hot, DEFAULT_CAPACITY),
+        Scenario::DefaultHit10k | Scenario::TtlHit10kDefault => {
+            (Operation::Clone, 0.0, many, DEFAULT_CAPACITY)
+        }
+        Scenario::DefaultReload => (Operation::Reload, 0.0, many, DEFAULT_CAPACITY),
+        Scenario::DefaultMixed => (Operation::GetOrInsert, 0.2, many, DEFAULT_CAPACITY),
         Scenario::LoadMiss => (Operation::Load, 0.0, 0, small_capacity),
         Scenario::HotClone | Scenario::HotCloneU64 => {
             (Operation::Clone, 0.0, hot, with_headroom(hot))
@@ -159,9 +162,13 @@ fn setup<K: Key, V: Value>(
         | Scenario::HotClone
         | Scenario::HotCloneU64
         | Scenario::TtlCost => Sequence::hot(),
-        Scenario::TtlHit1k | Scenario::TtlHit10k | Scenario::TtlHit10kDefault => {
-            Sequence::uniform(seed, preloaded)
-        }
+        Scenario::DefaultHit1k
+        | Scenario::DefaultHit10k
+        | Scenario::DefaultReload
+        | Scenario::TtlHit1k
+        | Scenario::TtlHit10k
+        | Scenario::TtlHit10kDefault => Sequence::uniform(seed, preloaded),
+        Scenario::DefaultMixed => Sequence::zipf(seed, preloaded, writes),
         Scenario::LoadMiss => Sequence::uniform(seed, keys),
         _ => Sequence::zipf(seed, keys, writes),
     };
@@ -292,6 +299,22 @@ impl<K: Key, V: Value> Subject<K, V> {
 mod tests {
     use super::*;
     use crate::cache::{contender, workload};
+
+    #[test]
+    fn default_scenarios_give_every_cache_the_default_capacity() {
+        let keys = workload::text_keys(1, 2_000);
+        let dataset = Dataset { values: workload::users(keys.len()), keys };
+        let config =
+            RunConfig { rounds: 1, slice: Duration::from_millis(2), threads: vec![1], seed: 1 };
+        for scenario in crate::cache::DEFAULT_SCENARIOS {
+            let rows = measure(scenario, contender::loading(), &dataset, &config, &|_| {});
+            let entries = if scenario == Scenario::DefaultHit1k { 1_000 } else { 2_000 };
+            for (name, row) in rows.expect("measurement should succeed") {
+                let expected = (DEFAULT_CAPACITY, Some(entries));
+                assert_eq!((row.capacity, row.resident), expected, "{scenario:?} {name}");
+            }
+        }
+    }
 
     #[test]
     fn scenarios_measure_every_eligible_contender() {

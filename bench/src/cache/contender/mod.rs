@@ -16,6 +16,9 @@ use std::time::Duration;
 use self::slice::{Plan, SliceResult, StormResult};
 use super::types::{Key, Text, Value};
 
+/// Weft's capacity if none is set.
+pub(crate) const DEFAULT_CAPACITY: usize = 1_000_000;
+
 /// Long enough that nothing expires during a run, so that only the expiry checks are measured.
 const ONE_DAY: Duration = Duration::from_secs(24 * 60 * 60);
 

@@ -44,6 +44,8 @@ pub(crate) enum Operation {
     GetOrInsert,
     /// Get or load, with the contender's protection against concurrent loads.
     Load,
+    /// Remove the key, and then load it like [`Load`](Self::Load).
+    Reload,
 }
 
 /// The parameters of one slice.
@@ -188,6 +190,12 @@ fn run_thread<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
         Operation::Load => run_loop(plan.timed, start, duration, |step| {
             let key = black_box(&keys[access_at(step) as usize]);
             // A loader's value is new, and so is in the CPU cache.
+            black_box(contender.load(key, values[step % LOADED_VALUES].clone()));
+            None
+        }),
+        Operation::Reload => run_loop(plan.timed, start, duration, |step| {
+            let key = black_box(&keys[access_at(step) as usize]);
+            contender.remove(key);
             black_box(contender.load(key, values[step % LOADED_VALUES].clone()));
             None
         }),
