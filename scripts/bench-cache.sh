@@ -10,6 +10,7 @@
 #   scripts/bench-cache.sh                              all except hit ratios (a quarter of an hour)
 #   scripts/bench-cache.sh --traces DIR                 also hit ratios on the traces in DIR
 #   scripts/bench-cache.sh --quick                      a rough run in about a minute
+#   scripts/bench-cache.sh --only default_hit_10k,default_memory      with default settings
 #   scripts/bench-cache.sh --only hot_borrow,storm --rounds 201
 #   scripts/bench-cache.sh --output json --plot DIR
 #

@@ -105,6 +105,8 @@ enum Command {
     BrokerChild { task: String },
     #[command(name = replicated::CHILD_COMMAND, hide = true)]
     WriteChild(replicated::WriteRound),
+    #[command(name = cache::CHILD_COMMAND, hide = true)]
+    MemoryChild(cache::MemoryRound),
 }
 
 /// How results are printed.
@@ -143,6 +145,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
         Command::GatewayChild { task } => regions::failover::child(&task).map(|()| true),
         Command::BrokerChild { task } => brokers::peer::child(&task).map(|()| true),
         Command::WriteChild(round) => round.child().map(|()| true),
+        Command::MemoryChild(round) => round.child().map(|()| true),
         Command::Cache(options) => {
             sys::catch_interrupts();
             cache::run(&options)

@@ -83,6 +83,23 @@ fn reads_reports_throughput_and_p99_of_weft_and_redis() {
 }
 
 #[test]
+fn cache_reports_resident_memory_at_the_default_capacity() {
+    let stdout = run("cache --only default_memory --rounds 1 --output json", None);
+    let report: Value = serde_json::from_str(&stdout).expect("stdout should be one JSON report");
+    for cache in ["weft", "moka", "quick_cache"] {
+        let bytes = |field: &str| number(&report, &format!("/default_memory/{cache}/{field}"));
+        // Both cases have 10,000 entries, whose keys and values take 32 bytes.
+        assert!(bytes("bytes_per_entry") > 32.0, "{cache} in {report}");
+        assert!(bytes("small_caches_bytes") > 320_000.0, "{cache} in {report}");
+        assert!(bytes("empty_bytes") < bytes("bytes_per_entry") * 10_000.0, "{cache} in {report}");
+    }
+    assert_eq!(
+        report["ratios"][0]["measured"],
+        report["default_memory"]["weft"]["bytes_per_entry"]
+    );
+}
+
+#[test]
 fn cluster_measures_encrypted_weft_by_default() {
     let report = report("cluster --rate 0 --records 1000 --rounds 1", &["weft", "weft-sealed"]);
     assert_eq!((&report["records"], &report["lost"]), (&1000.into(), &0.into()));

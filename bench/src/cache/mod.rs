@@ -45,6 +45,7 @@ use crate::progress::Progress;
 use crate::{Output, machine};
 
 pub(crate) use self::allocator::CountingAllocator;
+pub(crate) use self::memory::{CHILD_COMMAND, MemoryRound};
 
 /// Odd, so that the median is the result of an actual round.
 const ROUNDS_DEFAULT: u16 = 81;
@@ -63,6 +64,8 @@ const ACCESSES_QUICK: usize = 60_000;
 /// Fields of the JSON output (Weft's own row is `weft`, and its second run `weft-copy`):
 ///   SCENARIO          {contender: {"mops": {threads: millions of operations per second}, "p50_ns",
 ///                     "p99_ns", "p999_ns", "hit_ratio", "resident", "capacity", ...}}
+///   default_memory    {contender: resident bytes: "bytes_per_entry" among 10,000, "empty_bytes" of
+///                     one cache, "small_caches_bytes" of a hundred caches of a hundred entries}
 ///   bytes_per_entry   {contender: bytes}
 ///   own_costs         "cache_us": creating a cache; "tag_us", "prefix_us": an invalidation that
 ///                     matches no entry; "million_us": invalidating a million entries by tag, by
@@ -211,6 +214,7 @@ fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results
     let mut results = Results {
         setting: setting(options, &config),
         speed: Vec::new(),
+        footprints: Vec::new(),
         memory: Vec::new(),
         costs: None,
         idle_percent: None,
@@ -223,6 +227,12 @@ fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results
         let mut progress = Progress::new(1);
         progress.step(Scenario::IdleTtl.name());
         results.idle_percent = Some(idle::measure(options.keys(), period)?);
+    }
+    if options.is_selected(Scenario::DefaultMemory) {
+        let progress = RefCell::new(Progress::new(contender::loading::<u64>().len()));
+        let step = |label: &str| progress.borrow_mut().step(&format!("default_memory {label}"));
+        let rounds = config.rounds.min(memory::ROUNDS_MAX);
+        results.footprints = memory::measure_defaults(options.seed, rounds, &step)?;
     }
     // Measure memory before the throughput scenarios allocate.
     if options.is_selected(Scenario::BytesPerEntry) {

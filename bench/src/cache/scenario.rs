@@ -16,6 +16,8 @@ pub(crate) enum Scenario {
     DefaultReload,
     /// Like default_hit_10k, with a Zipf 0.99 distribution and 20 % overwrites.
     DefaultMixed,
+    /// Measure the resident memory of small and empty caches with default settings.
+    DefaultMemory,
     /// Get one of 1,000 random keys from a cache with a time to live.
     #[value(name = "ttl_hit_1k")]
     TtlHit1k,
@@ -71,6 +73,7 @@ impl Scenario {
             Self::DefaultHit10k => "default_hit_10k",
             Self::DefaultReload => "default_reload",
             Self::DefaultMixed => "default_mixed",
+            Self::DefaultMemory => "default_memory",
             Self::TtlHit1k => "ttl_hit_1k",
             Self::TtlHit10k => "ttl_hit_10k",
             Self::TtlHit10kDefault => "ttl_hit_10k_default",
@@ -103,6 +106,9 @@ impl Scenario {
                 "default settings, 10,000 structs with a TTL, invalidate and load"
             }
             Self::DefaultMixed => "default settings, 10,000 structs with a TTL, 20 % overwrites",
+            Self::DefaultMemory => {
+                "default settings, resident bytes (string keys, u64 values, TTL)"
+            }
             Self::TtlHit1k => "1,000 random string keys with a TTL, cloned reads",
             Self::TtlHit10k => "10,000 random string keys with a TTL, cloned reads",
             Self::TtlHit10kDefault => "10,000 random string keys with a TTL, default capacity",

@@ -21,6 +21,8 @@ const POLICIES: [&str; 5] = ["moka", QUICK, "foyer-s3fifo", hit_ratio::S3FIFO, h
 const IDLE_PERCENT_MAX: f64 = 0.5;
 /// Maximum bytes per entry, excluding the key and the value.
 const BYTES_MAX: f64 = 96.0;
+/// Maximum resident bytes per small entry at the default capacity, including the key and the value.
+const RESIDENT_BYTES_MAX: f64 = 200.0;
 /// Maximum time to create a cache.
 const CACHE_US_MAX: f64 = 100.0;
 /// Maximum time to invalidate a tag, with the maximum number of tags awaiting a sweep.
@@ -95,6 +97,10 @@ pub(crate) fn check(results: &Results) -> Vec<Target> {
             Target::at_most("bytes per entry beyond key and value", BYTES_MAX, row.bytes)
         }),
     );
+    targets.extend(results.footprints.iter().filter(|row| row.name == WEFT).map(|row| {
+        let what = "default_memory: resident bytes per entry";
+        Target::at_most(what, RESIDENT_BYTES_MAX, row.bytes_per_entry)
+    }));
     targets.extend(results.costs.iter().flat_map(|weft| {
         [
             Target::at_most("own_costs: us to create a cache", CACHE_US_MAX, weft.cache_us),

@@ -113,6 +113,9 @@ pub(crate) type BuildResult<K, V> = anyhow::Result<Box<dyn Benchmark<K, V>>>;
 /// Builds a contender with the given capacity.
 pub(crate) type Factory<K, V> = fn(Capacity) -> BuildResult<K, V>;
 
+/// Builds contenders that share what an application has only once.
+pub(crate) type SharedFactory<K, V> = Box<dyn Fn(Capacity) -> BuildResult<K, V>>;
+
 /// Sizing options for a contender.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Capacity {
@@ -193,6 +196,16 @@ pub(crate) fn loading<V: Value>() -> Vec<ContenderSpec<Text, V>> {
         spec("moka", Kind::Competitor, third_party::moka_with_ttl),
         spec(QUICK, Kind::Competitor, loading::quick_cache),
     ]
+}
+
+/// Returns a factory for the contender of [`loading()`] that has this name. Weft's caches share one
+/// mesh, which starts now.
+pub(crate) fn shared_factory<V: Value>(name: &str) -> anyhow::Result<SharedFactory<Text, V>> {
+    match loading().into_iter().find(|spec| spec.name == name) {
+        Some(spec) if spec.kind == Kind::Weft => weft_adapter::in_one_mesh(),
+        Some(spec) => Ok(Box::new(spec.build)),
+        None => anyhow::bail!("no cache is named {name:?}"),
+    }
 }
 
 /// Returns the contenders for values of an application's type.

@@ -1,6 +1,7 @@
 //! Contender adapter for Weft's public cache API.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Context;
@@ -10,7 +11,9 @@ use weft::{Cache, CacheBuilder, Mesh};
 use super::super::hash::CLUSTER;
 use super::super::types::{Key, Value};
 use super::loading::drive;
-use super::{BuildResult, Capacity, Contender, ONE_DAY, SIZE_MEAN_BYTES, size_of_entry};
+use super::{
+    BuildResult, Capacity, Contender, ONE_DAY, SIZE_MEAN_BYTES, SharedFactory, size_of_entry,
+};
 
 /// The capacity that the guide sets beside `max_weight`.
 const WEIGHTED_CAPACITY_MIN: usize = 100_000;
@@ -18,9 +21,31 @@ const WEIGHTED_CAPACITY_MIN: usize = 100_000;
 /// A Weft cache with the mesh and runtime that it needs.
 struct WeftCache<V: Value> {
     cache: Cache<V>,
-    _mesh: Mesh,
+    _host: Arc<Host>,
+}
+
+/// A standalone mesh.
+struct Host {
+    mesh: Mesh,
     /// Keeps the mesh's background tasks running during measurement.
     _runtime: Runtime,
+}
+
+impl Host {
+    fn start() -> anyhow::Result<Arc<Self>> {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let mesh =
+            runtime.block_on(Mesh::standalone(CLUSTER).start()).context("cannot start Weft")?;
+        Ok(Arc::new(Self { mesh, _runtime: runtime }))
+    }
+}
+
+/// Starts a mesh, and returns a factory like [`with_ttl`] whose caches share it.
+pub(super) fn in_one_mesh<K: Key, V: Value>() -> anyhow::Result<SharedFactory<K, V>> {
+    let host = Host::start()?;
+    Ok(Box::new(move |capacity| {
+        build_in(Arc::clone(&host), capacity, |builder| builder.time_to_live(ONE_DAY))
+    }))
 }
 
 /// Builds a cache in a standalone mesh.
@@ -60,13 +85,20 @@ fn build<K: Key, V: Value>(
     capacity: Capacity,
     configure: impl FnOnce(CacheBuilder<V>) -> CacheBuilder<V>,
 ) -> BuildResult<K, V> {
+    build_in(Host::start()?, capacity, configure)
+}
+
+fn build_in<K: Key, V: Value>(
+    host: Arc<Host>,
+    capacity: Capacity,
+    configure: impl FnOnce(CacheBuilder<V>) -> CacheBuilder<V>,
+) -> BuildResult<K, V> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     // Relaxed: the counter only needs to return distinct values.
     let namespace = format!("bench{}", NEXT.fetch_add(1, Ordering::Relaxed));
-    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("cannot start Weft")?;
-    let cache = configure(mesh.cache_builder(&namespace).capacity(capacity.entries)).build()?;
-    Ok(Box::new(WeftCache { cache, _mesh: mesh, _runtime: runtime }))
+    let cache =
+        configure(host.mesh.cache_builder(&namespace).capacity(capacity.entries)).build()?;
+    Ok(Box::new(WeftCache { cache, _host: host }))
 }
 
 impl<K: Key, V: Value> Contender<K, V> for WeftCache<V> {

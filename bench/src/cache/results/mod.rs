@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::contender;
 use super::hit_ratio::{self, ReplayResult};
-use super::memory::MemoryUsage;
+use super::memory::{Footprint, MemoryUsage};
 use super::paired::Estimate;
 use super::row::{Row, RowKind};
 use super::scenario::Scenario;
@@ -42,6 +42,7 @@ pub(crate) struct RunSettings {
 pub(crate) struct Results {
     pub(crate) setting: RunSettings,
     pub(crate) speed: Vec<(Scenario, Vec<(&'static str, Row)>)>,
+    pub(crate) footprints: Vec<Footprint>,
     pub(crate) memory: Vec<MemoryUsage>,
     pub(crate) costs: Option<WeftOpCosts>,
     /// The share of a core that an idle cache uses. It is reported among the targets.
@@ -65,6 +66,8 @@ impl Results {
             #[serde(flatten)]
             speed: BTreeMap<&'static str, BTreeMap<&'static str, &'a Row>>,
             #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+            default_memory: BTreeMap<&'static str, &'a Footprint>,
+            #[serde(skip_serializing_if = "BTreeMap::is_empty")]
             bytes_per_entry: BTreeMap<&'static str, f64>,
             #[serde(skip_serializing_if = "Option::is_none")]
             own_costs: Option<WeftOpCosts>,
@@ -86,6 +89,7 @@ impl Results {
         serde_json::to_string(&Document {
             setting: &self.setting,
             speed,
+            default_memory: self.footprints.iter().map(|row| (row.name, row)).collect(),
             bytes_per_entry: self.memory.iter().map(|row| (row.name, row.bytes)).collect(),
             own_costs: self.costs,
             hit_ratio: self.hits.iter().map(|row| (row.label(), &row.ratios)).collect(),
@@ -113,6 +117,20 @@ impl Results {
         let mut text = self.header();
         for (scenario, rows) in &self.speed {
             speed_table(&mut text, *scenario, rows);
+        }
+        if !self.footprints.is_empty() {
+            writeln!(text, "\n{}", Scenario::DefaultMemory.title()).ok();
+            writeln!(
+                text,
+                "  {:>34}{:>14}{:>20}",
+                "per entry of 10,000", "empty cache", "100 caches of 100"
+            )
+            .ok();
+            for row in &self.footprints {
+                let Footprint { name, bytes_per_entry: entry, empty_bytes: empty, .. } = row;
+                let small = row.small_caches_bytes;
+                writeln!(text, "  {name:<16}{entry:>18.1}{empty:>14.0}{small:>20.0}").ok();
+            }
         }
         if !self.memory.is_empty() {
             writeln!(text, "\n{}", Scenario::BytesPerEntry.title()).ok();

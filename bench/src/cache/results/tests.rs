@@ -64,6 +64,12 @@ fn results(weft: Row) -> Results {
             contenders: BTreeMap::new(),
         },
         speed: vec![(Scenario::HotBorrow, all(&weft)), (Scenario::Mixed95, all(&weft))],
+        footprints: vec![Footprint {
+            name: WEFT,
+            bytes_per_entry: 201.0,
+            empty_bytes: 2.0,
+            small_caches_bytes: 3.0,
+        }],
         memory: vec![MemoryUsage { name: WEFT, bytes: 97.0, resident: 10 }],
         costs: Some(WeftOpCosts {
             cache_us: 50.0,
@@ -91,6 +97,9 @@ fn json_field_names_are_stable() {
     assert_eq!(object["mixed_95_5"]["moka"]["hit_ratio"], 0.8);
     assert_eq!(object["mixed_95_5"]["scc::HashCache"]["resident"], 200);
     assert_eq!(object["bytes_per_entry"], json!({"weft": 97.0}));
+    let footprint =
+        json!({"bytes_per_entry": 201.0, "empty_bytes": 2.0, "small_caches_bytes": 3.0});
+    assert_eq!(object["default_memory"]["weft"], footprint);
     let own_costs = json!({
         "cache_us": 50.0, "tag_us": 3.0, "prefix_us": 4.0, "million_us": [5.0, 5.0, 5.0],
         "write_p99_us": 1_200.0,
@@ -117,7 +126,8 @@ fn targets_are_checked_against_the_right_rows() {
     assert!(passes("hit ratio, weft - moka") && passes("resident entries / capacity"));
     assert!(passes("create a cache") && !passes("invalidate a tag"));
     assert!(passes("a million entries by tag") && !passes("write in a mesh"));
-    assert!(!passes("bytes per entry") && !passes("mean of traces: weft - moka"));
+    assert!(!passes("default_memory"));
+    assert!(!passes("bytes per entry beyond") && !passes("mean of traces: weft - moka"));
     assert!(
         passes("best policy, on the worst trace (OLTP@1%)"),
         "a deficit of two points should pass"
