@@ -42,6 +42,7 @@ KEYS = 100_000
 DATA_BYTES_MAX = 100_000_000
 REPLICAS = 4
 BACKLOGS = (10, 100, 1000)
+SMALL_LIST_ITEMS = 10
 # This many random values exceed the 64 MiB of Weft's repair log.
 LOG_FILLING_KEYS = 400_000
 # The number of values that are compared on each replica after a round.
@@ -415,6 +416,18 @@ def queue(group: Group, divisor: int) -> list[float]:
     return rates
 
 
+def list_cpu(group: Group, divisor: int) -> list[float]:
+    """Returns the server's CPU nanoseconds per command, for pushes that alternate with pops."""
+    server, requests = group[0], 500_000 // divisor
+    batch = encode([("RPUSH", "list", "1000000"), ("LPOP", "list")] * (PIPELINE // 2))
+    server.pipeline([("DEL", "list"), ("RPUSH", "list", *["1000000"] * SMALL_LIST_ITEMS)])
+    before = server.cpu_seconds()
+    batches_seconds(server, [batch], requests // PIPELINE, 3 * PIPELINE // 2)
+    if int(server.call("LLEN", "list")) != SMALL_LIST_ITEMS:
+        raise MissingDataError("the list has the wrong length")
+    return [(server.cpu_seconds() - before) * 1e9 / requests]
+
+
 def watch_for_suspects(group: Group, is_done: Callable[[], bool]) -> None:
     """Fails unless every agent sees all as alive, which it checks ten times a second."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -532,6 +545,9 @@ SCENARIOS = {
         queue,
         replicas=1,
     ),
+    "list-cpu": Scenario(
+        [f"CPU ns per RPUSH or LPOP, {SMALL_LIST_ITEMS} queued"], list_cpu, at_most=1.7
+    ),
     "get-unpipelined": Scenario(
         ["GET/s, unpipelined"], partial(reads, requests=150_000, pipeline=1), at_least=0.95
     ),
@@ -573,6 +589,8 @@ class Row:
     weft: float
     redis: float
     ratio: float
+    # The median of the rounds' ratios, whereas `ratio` divides the two medians.
+    paired_ratio: float
     target: str
     is_met: bool | None
     weft_rounds: Sequence[float]
@@ -587,7 +605,8 @@ def summarize(scenario: Scenario, label: str, weft: Sequence[float], redis: Sequ
         target, is_met = f">= {scenario.at_least}", ratio >= scenario.at_least
     elif scenario.at_most is not None:
         target, is_met = f"<= {scenario.at_most}", ratio <= scenario.at_most
-    return Row(label, *medians, ratio, target, is_met, weft, redis)
+    paired = statistics.median(a / b for a, b in zip(weft, redis, strict=True))
+    return Row(label, *medians, ratio, paired, target, is_met, weft, redis)
 
 
 def run(scenario: Scenario, binary: Path, server: str, rounds: int, divisor: int) -> Iterator[Row]:
@@ -635,6 +654,13 @@ def parse_arguments() -> argparse.Namespace:
         help=f"comma-separated measurements to run, of: {', '.join(SCENARIOS)}",
     )
     parser.add_argument(
+        "--skip",
+        type=lambda names: names.split(","),
+        default=[],
+        metavar="NAMES",
+        help="comma-separated measurements to omit",
+    )
+    parser.add_argument(
         "--server",
         default="redis-server",
         type=lambda name: str(Path(shutil.which(name) or name).absolute()),
@@ -647,16 +673,17 @@ def parse_arguments() -> argparse.Namespace:
         options.rounds = 1 if options.quick else 5
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
-    if unknown := [name for name in options.only if name not in SCENARIOS]:
+    if unknown := [name for name in options.only + options.skip if name not in SCENARIOS]:
         parser.error(f"unknown measurement {unknown[0]!r}; choose from {', '.join(SCENARIOS)}")
+    options.only = [name for name in options.only if name not in options.skip]
     return options
 
 
 def print_table(rows: list[Row]) -> None:
-    print(f"{'':<52}{'Weft':>11}{'Redis':>11}{'Ratio':>7}{'Rounds':>14}  Target")
+    print(f"{'':<52}{'Weft':>11}{'Redis':>11}{'Ratio':>7}{'Paired':>7}{'Rounds':>14}  Target")
     for row in rows:
         verdict = {True: "met", False: "NOT MET", None: ""}[row.is_met]
-        figures = f"{row.weft:>11,.0f}{row.redis:>11,.0f}{row.ratio:>7.2f}"
+        figures = f"{row.weft:>11,.0f}{row.redis:>11,.0f}{row.ratio:>7.2f}{row.paired_ratio:>7.2f}"
         ratios = [a / b for a, b in zip(row.weft_rounds, row.redis_rounds, strict=True)]
         figures += f"{min(ratios):>6.2f} to {max(ratios):.2f}"
         print(f"{row.label:<52}{figures}  {row.target:<8}{verdict}".rstrip())
