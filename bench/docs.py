@@ -1,7 +1,8 @@
 """Runs the benchmarks, and rewrites the figures of docs/benchmarks.md and the README.
 
 Results are saved per commit in target/bench-docs, so a second run measures only what is missing.
-The pages change only once every benchmark has a result from one commit and machine.
+The pages change only once every benchmark has a result from one commit and machine, unless
+--partial is given.
 """
 
 import argparse
@@ -53,14 +54,21 @@ def origin(runs: Sequence[Run]) -> str:
     return markdown.table(["Commit", "Machine", "Compared servers", "Time after the build"], [row])
 
 
-def publish(commit: str) -> list[str]:
-    """Writes all figures except those of churn, or returns the benchmarks without a result."""
-    names = [name for name in BENCHMARKS if name != CHURN]
+def publish(commit: str, only: Sequence[str] | None = None) -> list[str]:
+    """Writes all figures except those of churn, or returns the benchmarks without a result.
+
+    With `only`, it writes the figures of those benchmarks, and each states its own origin.
+    """
+    names = only or [name for name in BENCHMARKS if name != CHURN]
     runs = {name: run for name in names if (run := runner.load(commit, name))}
     if missing := [name for name in names if name not in runs]:
         return missing
     blocks = {name: render(name, run) for name, run in runs.items()}
-    blocks["origin"] = origin(list(runs.values()))
+    if only:
+        for name, run in runs.items():
+            blocks[name] += f"\n\nCommit `{commit}`; {', '.join([run.machine, *run.servers])}."
+    else:
+        blocks["origin"] = origin(list(runs.values()))
     headlines = tables.headlines({name: run.output for name, run in runs.items()})
     write_blocks(PAGE, blocks)
     write_blocks(README, headlines)
@@ -121,6 +129,10 @@ def parse_skips(text: str) -> list[str]:
     return names
 
 
+def selection(options: argparse.Namespace) -> set[str]:
+    return set(options.only or BENCHMARKS.keys() - {CHURN}) - set(options.skip)
+
+
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="scripts/bench-docs.sh",
@@ -130,12 +142,17 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--only", type=parse_names, metavar="A,B", help="run only these benchmarks")
     parser.add_argument("--skip", type=parse_skips, default=[], metavar="A,B", help="omit these")
     parser.add_argument("--traces", type=Path, metavar="DIR", help="access traces for hit-ratio")
+    parser.add_argument(
+        "--partial", action="store_true", help="rewrite only the selected benchmarks' figures"
+    )
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--again", action="store_true", help="measure even if a result is saved")
     mode.add_argument("--render", metavar="COMMIT", help="only render that commit's saved results")
     options = parser.parse_args()
     if options.traces and not options.traces.is_dir():
         parser.error(f"--traces: {options.traces} is not a directory")
+    if options.partial and len(tables.SPEED_HEADLINE & selection(options)) == 1:
+        parser.error("--partial: invalidation and hosts share a table; select both or neither")
     return options
 
 
@@ -143,7 +160,7 @@ def main() -> int:
     options = parse_arguments()
     if options.traces:
         os.environ["TRACES"] = str(options.traces.resolve())
-    selected = set(options.only or BENCHMARKS.keys() - {CHURN}) - set(options.skip)
+    selected = selection(options)
     names, to_measure = [name for name in BENCHMARKS if name in selected], []
     try:
         commit = runner.source_commit(options.render or "HEAD")
@@ -155,7 +172,8 @@ def main() -> int:
             return 1
         if CHURN in selected:
             publish_churn(commit)
-        if selected - {CHURN} and (missing := publish(commit)):
+        others = [name for name in names if name != CHURN]
+        if others and (missing := publish(commit, others if options.partial else None)):
             say(f"the pages are unchanged until {commit} has results for {','.join(missing)}")
             return int(bool(options.render))
     except BenchmarkError as error:

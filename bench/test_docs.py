@@ -1,5 +1,6 @@
 """Tests the generator of docs/benchmarks.md without running a real benchmark."""
 
+import json
 import os
 import re
 import shutil
@@ -10,7 +11,7 @@ from unittest.mock import patch
 
 import docs
 from docgen import markdown, runner, tables
-from docgen.catalog import BENCHMARKS, Benchmark
+from docgen.catalog import BENCHMARKS, DEFAULT_SCENARIOS, Benchmark
 from docgen.runner import BenchmarkError
 
 PRINT_TABLE = r"printf '| a |\n| --- |\n| 7 |\n'"
@@ -50,6 +51,26 @@ class GeneratorTest(unittest.TestCase):
         with patch("sys.argv", ["docs", "--skip", "build,churn"]), patch.object(docs, "say") as say:
             assert "churn" in docs.parse_arguments().skip
         say.assert_called_once_with("--skip has no effect on 'build', which is not run")
+
+    def test_defaults_show_speed_and_memory_of_each_cache(self) -> None:
+        caches = {"moka": 3.0, "quick_cache": 2.0, "weft": 1.0}
+        speed = {name: {"cpu_ns": {"1": it}} for name, it in caches.items()}
+        memory = {
+            name: {"bytes_per_entry": 100 * it, "empty_bytes": 4096 * it, "small_caches_bytes": 0}
+            for name, it in caches.items()
+        }
+        report = {it: memory if it == "default_memory" else speed for it in DEFAULT_SCENARIOS}
+        lines = tables.defaults(json.dumps(report)).splitlines()
+        assert "| Hit, 10,000 keys | 1.00 | 2.00 | 3.00 |" in lines
+        assert "| Bytes per entry, 10,000 entries | 100 | 200 | 300 |" in lines
+        assert "| An empty cache, KiB | 4.00 | 8.00 | 12.0 |" in lines
+
+    def test_partial_run_cannot_split_the_table_of_the_readme(self) -> None:
+        arguments = patch("sys.argv", ["docs", "--partial", "--only", "invalidation"])
+        # This file runs without pytest.
+        with arguments, patch("sys.stderr"), self.assertRaises(SystemExit):  # noqa: PT027
+            docs.parse_arguments()
+        assert tables.headlines({"defaults": ""}) == {}
 
     def test_printed_targets_are_omitted(self) -> None:
         printed = markdown.table(["a", "b", "Target for b", "Met"], [["x", 2, "at most 1", False]])
@@ -92,6 +113,13 @@ class PublicationTest(unittest.TestCase):
         assert "| `abc` | a CPU |" in page["origin"]
         assert all("| a |\n| ---: |\n| 7 |" in page[name] for name in BENCHMARKS)
         assert blocks_of(docs.README)["speed"].strip() == "fast"
+
+    def test_partial_run_writes_only_its_figures_with_their_origin(self) -> None:
+        before = blocks_of(docs.PAGE)
+        assert docs.measure("abc", ["python"]) == docs.publish("abc", ["python"]) == []
+        after = blocks_of(docs.PAGE)
+        assert [name for name in after if after[name] != before[name]] == ["python"]
+        assert after["python"].endswith("| 7 |\n\nCommit `abc`; a CPU.\n\n")
 
     def test_failed_benchmarks_publish_nothing_and_the_rest_are_saved(self) -> None:
         BENCHMARKS["reads"] = Benchmark("exit 1", builds=())

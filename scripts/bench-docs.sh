@@ -4,6 +4,7 @@
 #   scripts/bench-docs.sh --traces DIR                 all except churn; resumes if repeated
 #   scripts/bench-docs.sh --only churn                 the long run, which states its own commit
 #   scripts/bench-docs.sh --only cache,redis --again   replaces their saved results
+#   scripts/bench-docs.sh --only lists --partial       rewrites only that table, naming its commit
 #   scripts/bench-docs.sh --render COMMIT              only renders that commit's saved results
 #
 # WEFT_BINARY and WEFT_BENCH_BINARY select a prebuilt agent and weft-bench, which must be release

@@ -42,6 +42,14 @@ CACHE_PLOTS = (
     "storm",
     "bytes_per_entry",
 )
+DEFAULT_SCENARIOS = (
+    "default_hit_1k",
+    "default_hit_10k",
+    "default_reload",
+    "default_mixed",
+    "default_memory",
+)
+LIST_SCENARIOS = "queue,list-cpu"
 SERVICE_SCENARIOS = (
     "ttl_hit_1k",
     "ttl_hit_10k",
@@ -62,6 +70,7 @@ BENCHMARKS = {
         f"{LOCAL} --rate 0,10000,1000 --seconds 2 {SYSTEMS},weft,weft-redis,weft-nats {JSON}",
         (NATS, REDIS),
     ),
+    "many-keys": Benchmark(f"{LOCAL} --rate 0 --keys-per-call 100 {SYSTEMS} {JSON}", (NATS, REDIS)),
     "hosts": Benchmark(
         f"{LOCAL} --network 250us --seconds 2 {SYSTEMS} {JSON}", (NATS, REDIS, "root")
     ),
@@ -73,6 +82,9 @@ BENCHMARKS = {
     "failover": Benchmark(f"{LOCAL} regions"),
     "idle": Benchmark(f"{LOCAL} idle {JSON}"),
     "source": Benchmark("scripts/bench-source.sh"),
+    "defaults": Benchmark(
+        f"scripts/bench-cache.sh --only {','.join(DEFAULT_SCENARIOS)} --threads 1 {JSON}"
+    ),
     "service": Benchmark(f"scripts/bench-cache.sh --only {','.join(SERVICE_SCENARIOS)} {JSON}"),
     "cache": Benchmark(
         f"scripts/bench-cache.sh --only {','.join(CACHE_PLOTS)},hot_clone {JSON}", plots=CACHE_PLOTS
@@ -86,10 +98,11 @@ BENCHMARKS = {
     ),
     "replicated": Benchmark(f"{LOCAL} replicated", (REDIS,), plots=("writes",)),
     "redis": Benchmark(
-        f"scripts/bench-resp.sh {JSON}",
+        f"scripts/bench-resp.sh --skip {LIST_SCENARIOS} {JSON}",
         (REDIS, "redis-benchmark"),
         builds=(OPTIMISED, "scripts/test-clients.sh install"),
     ),
+    "lists": Benchmark(f"scripts/bench-resp.sh --only {LIST_SCENARIOS} {JSON}", (REDIS,)),
     "valkey": Benchmark(
         f"scripts/bench-resp.sh --server {VALKEY} --only get,set,set-10kb,set-1mb,forwarded {JSON}",
         (VALKEY, "redis-benchmark"),

@@ -10,6 +10,8 @@ from .markdown import cell, table
 
 # The benchmarks also print their developers' targets, which the pages omit.
 TARGET_HEADINGS = ("Target", "At most", "Met")
+# The benchmarks that share the README's table of speeds.
+SPEED_HEADLINE = frozenset({"invalidation", "hosts"})
 SYSTEMS = {
     "weft-sealed": "Weft, encrypted",
     "weft": "Weft",
@@ -92,6 +94,31 @@ def comparison(server: str, field: str, output: str) -> str:
         spread = f"{cell(ratios[0])} to {cell(ratios[-1])}"
         rows.append([row["label"], row["weft"], row[field], row["ratio"], spread])
     return table(["Workload", "Weft", server, "Ratio", "Range over rounds"], rows)
+
+
+def defaults(output: str) -> str:
+    report = json.loads(output)
+    caches = {"weft": "Weft", "quick_cache": "quick_cache", "moka": "moka"}
+    calls = {
+        "default_hit_1k": "Hit, 1,000 keys",
+        "default_hit_10k": "Hit, 10,000 keys",
+        "default_reload": "Invalidate and load, 10,000 keys",
+        "default_mixed": "20 % overwrites, 10,000 keys",
+    }
+    sizes = {
+        "bytes_per_entry": ("Bytes per entry, 10,000 entries", 1),
+        "empty_bytes": ("An empty cache, KiB", 1024),
+        "small_caches_bytes": ("100 caches of 100 entries, KiB", 1024),
+    }
+    speeds = [
+        [label, *(at(report[key][it], "cpu_ns.1") for it in caches)] for key, label in calls.items()
+    ]
+    memory = [
+        [label, *(report["default_memory"][it][field] / unit for it in caches)]
+        for field, (label, unit) in sizes.items()
+    ]
+    blocks = {"CPU ns per call, one thread": speeds, "Resident memory": memory}
+    return "\n\n".join(table([title, *caches.values()], rows) for title, rows in blocks.items())
 
 
 def service(output: str) -> str:
@@ -193,9 +220,8 @@ def staleness(output: str) -> str:
     return table(["Fault", *systems], ([fault, *row.values()] for fault, row in faults.items()))
 
 
-def headlines(outputs: Mapping[str, str]) -> dict[str, str]:
-    """Returns the README's blocks."""
-    (full_speed,) = (systems_in(it) for it in json_lines(outputs["invalidation"]) if not it["rate"])
+def speed(invalidation: str, hosts: str) -> str:
+    (full_speed,) = (systems_in(it) for it in json_lines(invalidation) if not it["rate"])
     columns = {
         "System": "name",
         "Invalidations/s at full speed": "full_speed.records_per_second",
@@ -204,21 +230,30 @@ def headlines(outputs: Mapping[str, str]) -> dict[str, str]:
     }
     rows = [
         {"name": name, "full_speed": full_speed[name], "apart": apart}
-        for name, apart in systems_in(json.loads(outputs["hosts"])).items()
+        for name, apart in systems_in(json.loads(hosts)).items()
     ]
-    return {"staleness": staleness(outputs["staleness"]), "speed": records(columns, rows)}
+    return records(columns, rows)
+
+
+def headlines(outputs: Mapping[str, str]) -> dict[str, str]:
+    """Returns those of the README's blocks that show these benchmarks."""
+    blocks = {"staleness": staleness(outputs["staleness"])} if "staleness" in outputs else {}
+    if SPEED_HEADLINE & outputs.keys():
+        blocks["speed"] = speed(outputs["invalidation"], outputs["hosts"])
+    return blocks
 
 
 RENDERERS: dict[str, Callable[[str], str]] = {
-    **dict.fromkeys(["invalidation", "hosts", "regions"], cluster),
+    **dict.fromkeys(["invalidation", "many-keys", "hosts", "regions"], cluster),
     **dict.fromkeys(["replicated", "reads", "failover"], summary),
     **dict.fromkeys(["python", "memory-shapes", "source"], printed_markdown),
+    "defaults": defaults,
     "service": service,
     "cache": cache,
     "hit-ratio": hit_ratio,
     "staleness": staleness,
     "mesh-size": mesh_size,
-    "redis": partial(comparison, "Redis", "redis"),
+    **dict.fromkeys(["redis", "lists"], partial(comparison, "Redis", "redis")),
     "valkey": partial(comparison, "Valkey", "redis"),
     "strong": partial(comparison, "etcd", "baseline"),
     "idle": json_table(
