@@ -56,7 +56,6 @@ impl Keyspace {
                 self.busy_lists.lists.insert((db, id), Activity { edits: 0, is_busy });
             } else if is_busy && self.is_sole_writer(db, id) {
                 self.try_pack(db, id);
-                self.journal.batch.end_group();
             }
         }
     }

@@ -114,6 +114,7 @@ impl Keyspace {
             let key = key.clone();
             self.displaced.has_packed |= self.doubts_restored() && self.is_restored(db, id);
             self.pack(&OpenCollection { db, id, key, is_new: false, had_entries: true }, &base);
+            self.journal.batch.end_group();
         }
         self.fold_edited();
     }
@@ -280,8 +281,7 @@ impl Keyspace {
             Metadata::key(kind, expires_at),
             old.deadline,
         );
-        self.journal.write(db, &header, keeps_version, self.now);
-        self.journal.batch.derive_from(key);
+        self.journal.rewrite(db, &header, keeps_version, self.now);
         self.databases[db].insert(header, self.now)
     }
 }

@@ -116,6 +116,53 @@ fn consecutive_changes_of_a_hyperloglog_are_one_write() {
     session.check(&[("TTL k", ":9")]);
 }
 
+/// Runs commands in one batch, and returns the number of its writes.
+fn count_writes(session: &mut Session, commands: &str) -> usize {
+    session.keys.take_journal();
+    commands.split(';').for_each(|it| assert!(!session.run(it).starts_with('-'), "{it}"));
+    let batch = format!("{:?}", session.keys.journal());
+    let count = batch.split([' ', ',']).skip_while(|&word| word != "writes:").nth(1);
+    count.and_then(|count| count.parse().ok()).expect("the batch should show its writes")
+}
+
+#[test]
+fn consecutive_changes_of_a_packed_collection_are_one_write() {
+    for commands in [
+        "RPUSH k a b c;RPUSH k d;LPOP k;LPUSH k e;LTRIM k 0 1",
+        "HSET k a 1 b 1;HINCRBY k a 1;HGET k a;HDEL k b",
+        "SADD k a b;SADD k c;SREM k a",
+        "ZADD k 1 a 2 b;ZINCRBY k 5 a;ZPOPMIN k",
+        "HSET k a 1;EXPIRE k 9;HSET k b 1;EXPIRE k 9",
+    ] {
+        assert_eq!(count_writes(&mut Session::new(), commands), 1, "{commands}");
+    }
+}
+
+#[test]
+fn change_of_a_packed_collection_replaces_no_write_before_another() {
+    for (commands, writes) in [
+        ("RPUSH k a;SET other v;RPUSH k b", 3),
+        ("RPUSH k a;DEL k;RPUSH k b", 3),
+        ("RPUSH k a;RENAME k other;RPUSH k b", 4),
+        ("RPUSH k a;SELECT 1;RPUSH k b", 2),
+        ("RPUSH k a;FLUSHDB;RPUSH k b", 3),
+        ("RPUSH k a;PUBLISH channel m;RPUSH k b", 2),
+    ] {
+        assert_eq!(count_writes(&mut Session::new(), commands), writes, "{commands}");
+    }
+}
+
+#[test]
+fn rollback_keeps_the_write_that_a_transaction_would_replace() {
+    let mut session = Session::new();
+    let (_, bytes) = measure(&mut session, "RPUSH k a");
+    session.keys.open_savepoint();
+    (0..5).for_each(|_| drop(session.run("RPUSH k b")));
+    session.keys.roll_back();
+    assert_eq!(session.keys.journal_bytes(), bytes);
+    session.check(&[("LRANGE k 0 -1", "*1 $1 a")]);
+}
+
 /// Compares each trim with one that removes its elements singly, and rolls both back.
 fn check_trims(fill: &[String], trims: &[&str], read: &str) {
     let mut session = Session::new();

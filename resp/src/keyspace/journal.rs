@@ -56,6 +56,18 @@ impl Journal {
         self.announce_if_ambiguous(db, record.key());
     }
 
+    /// Like [`write`](Self::write), for a change of an existing key. Of consecutive changes of a
+    /// header, only the last is sent.
+    pub(super) fn rewrite(&mut self, db: usize, record: &Record, keeps_version: bool, now: u64) {
+        // What replaces a write with a fresh version needs one too.
+        let keeps_version = keeps_version && self.superseded(db, record.key()).is_none();
+        let write = |journal: &mut Self| {
+            journal.write(db, record, keeps_version, now);
+            journal.batch.derive_from(record.key());
+        };
+        if keeps_version { write(self) } else { self.supersede(db, record.key(), write) }
+    }
+
     pub(super) fn delete(&mut self, db: usize, key: &[u8]) {
         self.batch.delete(db, key).expect(CHECKED);
         self.announce_if_ambiguous(db, key);
@@ -123,16 +135,22 @@ impl Journal {
     }
 
     /// Calls `write` to set an entry. If the last write was such a call for the same entry, only
-    /// this one is sent.
+    /// this one is sent, and the groups of the two become one.
+    ///
+    /// No earlier write can be withdrawn, because a replica could then see later ones without it.
     pub(super) fn supersede(&mut self, db: usize, key: &[u8], write: impl FnOnce(&mut Self)) {
-        if let Some(last) = &self.last_element
-            && (last.end, last.db, &last.key[..]) == (self.batch.bytes(), db, key)
-        {
-            self.batch.truncate(last.start);
+        if let Some(start) = self.superseded(db, key) {
+            self.batch.truncate(start);
         }
         let (start, key) = (self.batch.mark(), SmallVec::from_slice(key));
         write(self);
         self.last_element = Some(LastElement { db, key, start, end: self.batch.bytes() });
+    }
+
+    /// Returns the start of the write that another of this entry would supersede.
+    fn superseded(&self, db: usize, key: &[u8]) -> Option<BatchMark> {
+        let last = self.last_element.as_ref()?;
+        ((last.end, last.db, &last.key[..]) == (self.batch.bytes(), db, key)).then_some(last.start)
     }
 
     /// Overwrites one part of the large string with this ID.

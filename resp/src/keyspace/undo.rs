@@ -64,6 +64,11 @@ impl UndoLog {
         self.savepoint.as_ref().is_some_and(|savepoint| !savepoint.is_flushed[db])
     }
 
+    #[cfg(test)]
+    pub(super) const fn len(&self) -> usize {
+        self.steps.len()
+    }
+
     /// Records a step, if a savepoint needs it.
     pub(super) fn record(&mut self, db: usize, step: impl FnOnce() -> Step) {
         if self.covers(db) {
@@ -73,6 +78,12 @@ impl UndoLog {
 
     /// Records that `key` was inserted, in place of `old`.
     pub(super) fn record_insertion(&mut self, db: usize, key: &[u8], old: Option<Record>) {
+        // The journal may keep only the last of consecutive versions, so it would not bound these.
+        if matches!(self.steps.last(), Some((its, Step::RemovedKey(it))) if (*its, it.key()) == (db, key))
+            && old.is_some()
+        {
+            return;
+        }
         self.record(db, || old.map_or_else(|| Step::AddedKey(key.into()), Step::RemovedKey));
     }
 

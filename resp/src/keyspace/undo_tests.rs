@@ -26,7 +26,8 @@ fn run_random(session: &mut Session, rng: &mut fastrand::Rng, count: usize, rare
             '@' => rng.char('0'..='1'),
             other => other,
         };
-        session.run(&template.chars().map(fill).collect::<String>());
+        let command = String::from_iter(template.chars().map(fill));
+        (0..rng.usize(1..=2)).for_each(|_| drop(session.run(&command)));
     }
 }
 
@@ -58,11 +59,30 @@ fn describe(keys: &mut Keyspace) -> Vec<String> {
     lines
 }
 
+/// The limit of the journal must also bound what a script's loop keeps for its rollback.
+#[test]
+fn writes_that_replace_each_other_keep_one_step() {
+    for (fill, edit) in [("RPUSH k a b", "LMOVE k k LEFT RIGHT"), ("PFADD k a", "PFADD k #")] {
+        let mut session = Session::new();
+        session.run(fill);
+        session.keys.take_journal();
+        let before = describe(&mut session.keys);
+        session.keys.open_savepoint();
+        (0..50).for_each(|index| drop(session.run(&edit.replace('#', &index.to_string()))));
+        assert_eq!(session.keys.undo.len(), 1, "{edit}");
+        session.keys.roll_back();
+        assert_eq!(describe(&mut session.keys), before, "{edit}");
+    }
+}
+
 #[test]
 fn rollback_restores_the_state_after_random_commands() {
     for seed in long_sweep(0..2, 0..20) {
         let (mut session, mut rng) = (Session::new(), fastrand::Rng::with_seed(seed));
-        session.keys.events = "KEA".parse().expect("valid classes");
+        // An event between two writes of a key keeps the second from replacing the first.
+        if seed % 2 == 0 {
+            session.keys.events = "KEA".parse().expect("valid classes");
+        }
         // Large collections remove elements differently.
         for number in 0..600 {
             session.run(&format!("HSET a {number} 1"));

@@ -118,8 +118,7 @@ impl Keyspace {
         let record = Record::owned(key, current.value(), metadata, self.deadline_of(at));
         // With a fresh version, extending a session on one side of a partition would undo a logout
         // on the other.
-        self.journal.write(self.selected, &record, true, self.now);
-        self.journal.batch.derive_from(key);
+        self.journal.rewrite(self.selected, &record, true, self.now);
         let deadline = record.deadline;
         let old = self.databases[self.selected].insert(record, self.now);
         if let Some(old) = old.as_ref().filter(|old| deadline < old.deadline) {

@@ -292,3 +292,49 @@ fn regions_pack_new_collections_once_they_are_declared_upgraded() {
         assert_eq!(fleet.engines[0].keyspace.packing, expected);
     }
 }
+
+#[test]
+fn pipelined_edits_of_one_key_survive_a_failover() {
+    let (mut cluster, [leader, follower]) = two_agents(Settings::default());
+    // Each collection is packed, outgrows that and shrinks again, within one batch.
+    let mut commands = Vec::new();
+    for (add, remove) in [
+        ("RPUSH list #", "LPOP list"),
+        ("HSET hash # 1", "HDEL hash #"),
+        ("SADD set #", "SREM set #"),
+        ("ZADD sorted # #", "ZPOPMIN sorted"),
+    ] {
+        for (template, count) in [(add, 140), (remove, 137)] {
+            commands.extend((0..count).map(|index| template.replace('#', &index.to_string())));
+        }
+    }
+    let rest = "RPUSH a 1;EXPIRE a 900;RPUSH a 2;RENAME a b;RPUSH b 3;RPUSH a 4;DEL a;RPUSH a 5;\
+        MULTI;RPUSH a 6;LMOVE a b LEFT RIGHT;EXEC;RPUSH b 7;RPUSH c 8;EXPIRE c 900;PERSIST c";
+    commands.extend(rest.split(';').map(String::from));
+    cluster.pipeline(leader, &commands);
+    let before = cluster.converge().unwrap();
+    cluster.crash(leader);
+    cluster.run_for(seconds(15));
+    assert_eq!(cluster.dump(follower), Some(before));
+    let reads =
+        ["LLEN list", "HLEN hash", "SCARD set", "ZCARD sorted", "LLEN a", "RPUSH b 9", "TTL c"];
+    assert_eq!(cluster.pipeline(follower, &reads), [3, 3, 3, 3, 1, 6, -1].map(Integer));
+    assert!((1..900).contains(&cluster.call(follower, "TTL b").number()));
+}
+
+#[test]
+fn edits_that_cancel_each_other_abort_a_watch() {
+    let (mut cluster, agents @ [leader, _]) = two_agents(Settings::default());
+    cluster.call(leader, "RPUSH list a");
+    for agent in agents {
+        let client = cluster.connect(agent);
+        cluster.send(client, "WATCH list");
+        cluster.reply(client);
+        cluster.pipeline(leader, &["RPUSH list b", "RPOP list"]);
+        for command in ["MULTI", "DEL list", "EXEC"] {
+            cluster.send(client, command);
+            cluster.reply(client);
+        }
+        assert_eq!(cluster.call(agent, "LLEN list"), Integer(1));
+    }
+}
