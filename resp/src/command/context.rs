@@ -45,6 +45,9 @@ pub(crate) struct Effects {
     pub(crate) foreign_databases: DatabaseSet,
     /// Set by the engine if the transaction or script has started within the memory limit.
     pub(crate) has_room: bool,
+    /// Set by the engine if it will commit the keyspace before anything but further edits of the
+    /// command's key.
+    pub(crate) commits_later: bool,
     /// Started by the first script of a request, and shared by all of them.
     pub(crate) script_clock: Option<WorkClock>,
     /// The keys that read-only commands have named, if the client tracks its reads.

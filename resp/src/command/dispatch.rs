@@ -84,9 +84,11 @@ pub(crate) fn execute(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Resu
     cx.keys.counts_lookups = is_read;
     let is_guarded = may_lose_data(cx, spec, args) && cx.keys.open_savepoint();
     let mut result = (spec.handler)(cx, args);
-    cx.keys.commit();
-    if spec.is_write() {
-        cx.keys.fold_edited();
+    if !(cx.effects.commits_later && cx.keys.may_postpone_commit()) {
+        cx.keys.commit();
+        if spec.is_write() {
+            cx.keys.fold_edited();
+        }
     }
     // An error would hide that a write took effect. Its client is disconnected instead.
     if result.is_ok() && (is_guarded || !spec.is_write()) && cx.reply_is_full() {

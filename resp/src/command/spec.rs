@@ -155,6 +155,12 @@ impl<H: Copy> Spec<H> {
         self.is_write() && types.into_iter().any(|category| self.is(category))
     }
 
+    /// Returns whether it [edits elements](Self::edits_elements), and uses only its first argument's
+    /// key.
+    pub(crate) fn edits_one_collection(&self) -> bool {
+        self.edits_elements() && self.key_range == (1, 1, 1) && !self.has_movable_keys()
+    }
+
     pub(crate) const fn is_growing(&self) -> bool {
         self.grows
     }

@@ -70,6 +70,7 @@ impl Engine {
                 }
             }
         }
+        self.commit_edits(id);
         self.stop_timing();
         self.send_gathered(id);
         let has_backlog = self.has_output_backlog(id);
@@ -116,6 +117,14 @@ impl Engine {
 
     fn dispatch(&mut self, id: ClientId, args: &[&[u8]]) {
         let admitted = self.admit(id, args);
+        // A pipeline's consecutive edits of a packed collection unpack and pack it only once.
+        if let Some(key) = self.keyspace.uncommitted_key()
+            && !(matches!(admitted, Ok(Command::Data(spec)) if spec.edits_one_collection())
+                && args[1] == key
+                && self.can_execute())
+        {
+            self.commit_edits(id);
+        }
         if matches!(self.clients[id].activity, Activity::Gathering(_)) {
             if self.gather(id, admitted.as_ref().ok().copied(), args) {
                 return;
@@ -158,6 +167,16 @@ impl Engine {
             tracking.is_inverted = false;
         }
         self.announce_changes(Some(id));
+    }
+
+    /// Journals and announces the edits that a client's last commands have left uncommitted.
+    fn commit_edits(&mut self, id: ClientId) {
+        if self.keyspace.uncommitted_key().is_some() {
+            self.keyspace.commit();
+            self.keyspace.fold_edited();
+            self.keyspace.journal().end_group();
+            self.announce_changes(Some(id));
+        }
     }
 
     /// Finds a command, and checks that the client may run it now.
@@ -262,6 +281,8 @@ impl Engine {
         let mut effects =
             Effects { write_refusal, foreign_databases, read_keys, ..Effects::default() };
         effects.extra_output_bytes = self.extra_output_bytes;
+        // A client that caches expects each invalidation right after its write.
+        effects.commits_later = spec.edits_one_collection() && client.tracking.is_none();
         let permissions = client.permissions.as_ref().map(Rc::as_ref);
         let start = client.output.reply.bytes.len();
         self.keyspace.select(client.db);

@@ -41,6 +41,8 @@ mod monitor;
 mod output;
 mod overrides;
 mod pass;
+#[cfg(test)]
+mod pipeline_tests;
 mod pubsub;
 mod refusals;
 mod regions;

@@ -46,6 +46,23 @@ impl Keyspace {
         self.spares_watches = false;
     }
 
+    /// Returns whether the commit may wait for further edits, because it would only pack one
+    /// collection again. The memory limit does not see such edits, so they must be few.
+    pub(crate) fn may_postpone_commit(&self) -> bool {
+        let [open @ OpenCollection { db, id, .. }] = &self.open[..] else { return false };
+        !(open.is_new || open.had_entries || self.has_savepoint())
+            && self.databases[*db].bodies.get(id).is_some_and(|body| {
+                (1..=packed::LEN_MAX).contains(&body.contents.len())
+                    && (1..=packed::BYTES_MAX).contains(&body.contents.edited_bytes())
+            })
+            && self.may_rewrite(open)
+    }
+
+    /// Returns the key whose commit was [postponed](Self::may_postpone_commit).
+    pub(crate) fn uncommitted_key(&self) -> Option<&[u8]> {
+        self.open.first().map(|open| &*open.key)
+    }
+
     /// Frees the bodies of the packed collections that have changed. Call it between commands.
     pub(crate) fn fold_edited(&mut self) {
         // A rollback needs the bodies as they are, and a script often uses a key again.

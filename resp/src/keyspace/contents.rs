@@ -75,6 +75,10 @@ impl Contents {
         self.collection.elements().log().has_edits()
     }
 
+    pub(super) fn edited_bytes(&self) -> usize {
+        self.collection.elements().log().edited_bytes()
+    }
+
     /// Returns whether there is anything besides the base, stored or about to be.
     pub(super) fn has_entries(&self) -> bool {
         self.has_edits() || self.entry_count() > 0

@@ -148,7 +148,7 @@ pub(crate) struct Keyspace {
     pub(crate) spares_watches: bool,
     touched: Touched,
     undo: UndoLog,
-    /// The database, ID and key of each collection that the current command may have changed.
+    /// The database, ID and key of each collection that may have changed since the last commit.
     open: Vec<OpenCollection>,
     /// Copies of the packed collections that the current command has read, by database and ID.
     unpacked: FrozenBTreeMap<(usize, u64), Box<AnyCollection>>,
@@ -333,7 +333,7 @@ impl Keyspace {
         let record = self.live(key)?;
         let Some((_, id)) = record.collection() else { return Some(record.stored_bytes()) };
         let Database { bodies, folded, .. } = self.database();
-        let in_body = bodies.get(&id).map_or(0, |body| body.counted_bytes);
+        let in_body = bodies.get(&id).map_or(0, |it| it.counted_bytes + it.contents.edited_bytes());
         Some(record.stored_bytes() + in_body + folded.get(&id).map_or(0, Folded::memory_bytes))
     }
 
@@ -431,7 +431,8 @@ impl Keyspace {
 
     /// Returns the size of the writes that have not been submitted to the mesh yet.
     pub(crate) fn journal_bytes(&self) -> usize {
-        if self.journal.batch.is_empty() { 0 } else { self.journal.batch.bytes().max(1) }
+        let is_empty = self.journal.batch.is_empty() && self.open.is_empty();
+        if is_empty { 0 } else { self.journal.batch.bytes().max(1) }
     }
 
     /// Returns the writes that have not been submitted to the mesh yet.

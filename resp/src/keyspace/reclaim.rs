@@ -41,6 +41,10 @@ impl Keyspace {
     /// Deletes garbage, packs collections and then evicts keys until at most `max_bytes` are used.
     /// Returns `false` if that is not possible.
     pub(crate) fn make_room(&mut self, max_bytes: usize, policy: Eviction) -> bool {
+        if self.used_bytes() > max_bytes {
+            // Postponed edits may free memory, and their key may be evicted.
+            self.commit();
+        }
         while self.used_bytes() > max_bytes {
             if self.delete_some() {
                 continue;

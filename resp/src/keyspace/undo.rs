@@ -120,6 +120,8 @@ impl Keyspace {
         if self.has_savepoint() {
             return false;
         }
+        // A rollback must not withdraw the postponed edits of earlier commands.
+        self.commit();
         self.journal.last_element = None;
         self.undo.savepoint = Some(Savepoint {
             journal: self.journal.batch.mark(),

@@ -84,6 +84,11 @@ impl EditLog {
         !self.lengths.is_empty()
     }
 
+    /// Returns about the size that the edits would have if they were packed.
+    pub(in crate::keyspace) const fn edited_bytes(&self) -> usize {
+        self.text.len() + 2 * self.lengths.len()
+    }
+
     /// Passes the edits to `visit` in order, and frees them.
     pub(in crate::keyspace) fn drain(&mut self, mut visit: impl FnMut(&[u8], Option<&[u8]>)) {
         let text = std::mem::take(&mut self.text);
