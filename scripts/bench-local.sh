@@ -12,6 +12,7 @@
 #   scripts/bench-local.sh --rate 0 --records 1000000 --systems weft
 #   scripts/bench-local.sh --rate 0 --systems weft,weft-sealed    cost of encryption
 #   scripts/bench-local.sh --rate 0 --keys-per-call 100           invalidate_keys
+#   scripts/bench-local.sh --rate 1000 --send-interval 4ms        fewer packets, less CPU time
 #   scripts/bench-local.sh --rate 1000 --systems weft,weft-acked  acknowledgement latency
 #   scripts/bench-local.sh --rate 100 --peers 2 --systems weft,weft-watched
 #                                                  latency added by 10,000 watchers

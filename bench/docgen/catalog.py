@@ -71,6 +71,9 @@ BENCHMARKS = {
         (NATS, REDIS),
     ),
     "many-keys": Benchmark(f"{LOCAL} --rate 0 --keys-per-call 100 {SYSTEMS} {JSON}", (NATS, REDIS)),
+    "send-interval": Benchmark(
+        f"{LOCAL} --rate 1000 --seconds 2 --send-interval 4ms {SYSTEMS} {JSON}", (NATS, REDIS)
+    ),
     "hosts": Benchmark(
         f"{LOCAL} --network 250us --seconds 2 {SYSTEMS} {JSON}", (NATS, REDIS, "root")
     ),

@@ -42,6 +42,8 @@ pub(crate) struct RunSpec {
     pub(crate) rate: u64,
     /// Keys in each publish call, and in each message of a broker.
     pub(crate) keys_per_call: usize,
+    /// Weft's least interval between packets, unless it keeps the default.
+    pub(crate) send_interval: Option<Duration>,
     /// Seed for generating the keys.
     pub(crate) seed: u64,
     /// Records still missing after this time count as lost.
@@ -166,6 +168,7 @@ fn tasks(spec: &RunSpec, system: System, addresses: &[SocketAddr], directory: &P
                 count,
                 rate: rate_per_publisher(spec.rate, spec.publishers),
                 keys_per_call: spec.keys_per_call,
+                send_interval: spec.send_interval,
                 seed: spec.seed,
                 addresses: addresses.to_vec(),
                 regions: Vec::new(),
@@ -256,6 +259,7 @@ mod tests {
             records: 100,
             rate: 2,
             keys_per_call: 1,
+            send_interval: None,
             seed: 1,
             timeout: Duration::from_secs(1),
         }

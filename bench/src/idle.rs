@@ -55,6 +55,7 @@ pub(crate) fn measure(peers: usize, duration: Duration) -> anyhow::Result<IdleCo
             count: 0,
             rate: 0,
             keys_per_call: 1,
+            send_interval: None,
             seed: 0,
             addresses: addresses.clone(),
             regions: Vec::new(),

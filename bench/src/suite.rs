@@ -56,6 +56,9 @@ pub(crate) struct Options {
     #[arg(long, value_name = "COUNT", default_value_t = 1,
           value_parser = clap::value_parser!(u16).range(1..=i64::from(KEYS_PER_CALL_MAX)))]
     keys_per_call: u16,
+    /// Least interval between Weft's packets, such as 4ms [default: none].
+    #[arg(long, value_name = "TIME", value_parser = delay)]
+    send_interval: Option<Duration>,
     /// Run each process, including servers, on its own simulated host with this one-way delay, such
     /// as 250us or 2ms. Requires root.
     #[arg(long, value_name = "TIME", value_parser = delay)]
@@ -126,6 +129,7 @@ impl Options {
             records: self.records(rate),
             rate,
             keys_per_call: usize::from(self.keys_per_call),
+            send_interval: self.send_interval,
             seed: self.seed,
             timeout: Duration::from_secs(self.timeout),
         }
@@ -133,7 +137,7 @@ impl Options {
 }
 
 fn delay(text: &str) -> Result<Duration, String> {
-    // A plain number would mean seconds, which is never the intended network delay.
+    // A plain number would mean seconds, which is never the intended delay.
     if !text.ends_with(char::is_alphabetic) {
         return Err("expected a duration with a unit, such as 250us or 2ms".to_owned());
     }
@@ -243,6 +247,7 @@ fn build_report(
     Report {
         rate,
         keys_per_call: (options.keys_per_call > 1).then_some(options.keys_per_call),
+        send_interval_us: options.send_interval.map(|interval| interval.as_micros()),
         rounds: options.rounds(),
         sealed_share: encrypted.and_then(|(system, base)| {
             report::throughput_ratio(&system.measurements, &base.measurements)

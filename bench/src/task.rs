@@ -6,6 +6,7 @@
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -129,6 +130,8 @@ pub(crate) struct Task {
     pub(crate) rate: u64,
     /// Keys in each publish call, and in each message of a broker.
     pub(crate) keys_per_call: usize,
+    /// Weft's least interval between packets, unless it keeps the default.
+    pub(crate) send_interval: Option<Duration>,
     /// Seed for generating the keys.
     pub(crate) seed: u64,
     /// Each region's server or, without servers, each peer's address in index order.

@@ -122,6 +122,17 @@ fn cluster_gives_every_system_the_same_keys_per_call() {
     }
 }
 
+#[test]
+fn cluster_with_a_send_interval_compares_cpu_time_with_redis() {
+    let flags = "cluster --rate 1000 --records 500 --rounds 1 --send-interval 20ms";
+    let report = report(&format!("{flags} --systems weft-sealed,redis"), &["redis"]);
+    assert_eq!(report["send_interval_us"], 20_000);
+    assert!(number(&report, "/peers_compared/weft-sealed/packets_per_record") < 0.5, "{report}");
+    let [weft, redis] = ["weft-sealed", "redis"]
+        .map(|system| format!("/peers_compared/{system}/cpu_us_per_record"));
+    assert_ratio(&report, 0, Some(1.0), [&weft, &redis]);
+}
+
 /// Runs one broker benchmark with a light load and returns its report for each broker.
 fn broker_reports(flags: &str) -> Vec<Value> {
     let load = "--rate 100 --region-rate 100 --records 5000 --rounds 1";

@@ -127,6 +127,7 @@ impl Options {
             records: self.records as usize,
             rate: 0,
             keys_per_call: 1,
+            send_interval: None,
             seed: 1,
             timeout: Duration::from_secs(self.timeout),
         };

@@ -23,6 +23,8 @@ const BYTES_PER_RECORD_MAX: f64 = 10.0;
 /// Maximum p50 latency of encrypted Weft between hosts, relative to the best broker. A broker adds
 /// a second hop, so the limit that the network allows is about 0.5.
 const LATENCY_RATIO_MAX: f64 = 0.6;
+/// Maximum CPU time of encrypted Weft with a send interval, relative to Redis Pub/Sub.
+const CPU_RATIO_MAX: f64 = 1.0;
 
 /// Returns the bytes per record.
 #[must_use]
@@ -201,6 +203,9 @@ pub(crate) struct Report {
     /// Keys in each publish call and broker message, if there are several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) keys_per_call: Option<u16>,
+    /// Weft's least interval between packets, if one was set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) send_interval_us: Option<u128>,
     /// Number of rounds over which medians were taken.
     pub(crate) rounds: usize,
     /// Weft's results, flattened into the top level. `None` if Weft was not selected.
@@ -245,8 +250,8 @@ impl Report {
             })
     }
 
-    /// Evaluates the targets of encrypted Weft: throughput at full speed on loopback, and latency
-    /// at a limited rate if the network has a simulated `delay`.
+    /// Evaluates the targets of encrypted Weft: throughput at full speed on loopback, and at a
+    /// limited rate, latency if the network has a simulated `delay` or CPU time with a send interval.
     #[must_use]
     pub(crate) fn targets(&self, delay: Option<Duration>) -> Vec<Target> {
         let targets = match (self.rate, delay) {
@@ -256,10 +261,17 @@ impl Report {
                 })
             }
             (0, None) => [self.throughput_target(), self.bytes_target()],
+            (1.., None) if self.send_interval_us.is_some() => [self.cpu_target(), None],
             (1.., Some(delay)) => [self.latency_target(delay), None],
             _ => [None, None],
         };
         targets.into_iter().flatten().collect()
+    }
+
+    fn cpu_target(&self) -> Option<Target> {
+        let Target { what, measured, range, .. } =
+            self.paired("CPU per record", System::Redis, |run| run.cpu_us_per_record)?;
+        Some(Target::at_most(what, CPU_RATIO_MAX, measured).with_range(range))
     }
 
     fn bytes_target(&self) -> Option<Target> {
@@ -328,6 +340,9 @@ impl Report {
         };
         if let Some(keys) = self.keys_per_call {
             write!(rate_label, ", {keys} keys per call and message").ok();
+        }
+        if let Some(micros) = self.send_interval_us {
+            write!(rate_label, ", send interval of {micros} us").ok();
         }
         let rounds = match self.rounds {
             1 => "1 round".to_owned(),

@@ -23,6 +23,7 @@ fn report(weft: Option<Measurements>) -> Report {
     Report {
         rate: 0,
         keys_per_call: None,
+        send_interval_us: None,
         rounds: 3,
         weft,
         peers_compared: BTreeMap::from([

@@ -14,8 +14,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use weft::{
-    BatchWatch, Cache, Gateway, Invalidate, Key as MeshKey, Mesh, RecordKind, Status, WatchBatch,
-    WatchFilter,
+    BatchWatch, Cache, Gateway, Invalidate, Key as MeshKey, Mesh, MeshBuilder, RecordKind, Status,
+    WatchBatch, WatchFilter,
 };
 
 use super::{AppliedLog, Publisher, Receiver, StopSignal, TrafficProbe};
@@ -78,13 +78,11 @@ impl App {
             task.addresses.iter().enumerate().filter(in_region).map(|(_, address)| address);
         let (count, others) =
             (members.clone().count(), members.filter(|address| **address != local_addr));
-        let mut builder = Mesh::builder(CLUSTER)
-            .name(format!("bench-{}", task.index))
+        let mut builder = mesh_builder(task)
             .bind(local_addr)
             .seeds(others.map(ToString::to_string))
             // Any address other than loopback belongs to the isolated simulated network.
-            .insecure(true)
-            .watch_capacity(WATCH_BATCHES);
+            .insecure(true);
         if task.system == System::WeftSealed {
             builder = builder.key(MeshKey::from_bytes(MESH_KEY));
         }
@@ -119,11 +117,9 @@ impl App {
 
     fn member_over_broker(task: &Task, keys: &[Key], scheme: &str) -> anyhow::Result<Self> {
         let server = task.addresses.first().context("no address for the broker")?;
-        let builder = Mesh::builder(CLUSTER)
-            .name(format!("bench-{}", task.index))
+        let builder = mesh_builder(task)
             .broker(weft_broker::from_url(&format!("{scheme}://{server}"))?)
-            .key(MeshKey::from_bytes(MESH_KEY))
-            .watch_capacity(WATCH_BATCHES);
+            .key(MeshKey::from_bytes(MESH_KEY));
         let runtime = runtime()?;
         let mesh = runtime.block_on(builder.start())?;
         let app = Self::with_filled_cache(task, keys, mesh, runtime)?;
@@ -196,6 +192,16 @@ impl App {
                 packets_out: metrics.packets.sent,
             }))
         }))
+    }
+}
+
+/// Returns a builder with the settings that every transport shares.
+fn mesh_builder(task: &Task) -> MeshBuilder {
+    let name = format!("bench-{}", task.index);
+    let builder = Mesh::builder(CLUSTER).name(name).watch_capacity(WATCH_BATCHES);
+    match task.send_interval {
+        Some(interval) => builder.send_interval(interval),
+        None => builder,
     }
 }
 
