@@ -14,7 +14,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use weft::{
-    BatchWatch, Cache, Gateway, Key as MeshKey, Mesh, RecordKind, Status, WatchBatch, WatchFilter,
+    BatchWatch, Cache, Gateway, Invalidate, Key as MeshKey, Mesh, MeshBuilder, RecordKind, Status,
+    WatchBatch, WatchFilter,
 };
 
 use super::{AppliedLog, Publisher, Receiver, StopSignal, TrafficProbe};
@@ -77,13 +78,11 @@ impl App {
             task.addresses.iter().enumerate().filter(in_region).map(|(_, address)| address);
         let (count, others) =
             (members.clone().count(), members.filter(|address| **address != local_addr));
-        let mut builder = Mesh::builder(CLUSTER)
-            .name(format!("bench-{}", task.index))
+        let mut builder = mesh_builder(task)
             .bind(local_addr)
             .seeds(others.map(ToString::to_string))
             // Any address other than loopback belongs to the isolated simulated network.
-            .insecure(true)
-            .watch_capacity(WATCH_BATCHES);
+            .insecure(true);
         if task.system == System::WeftSealed {
             builder = builder.key(MeshKey::from_bytes(MESH_KEY));
         }
@@ -118,11 +117,9 @@ impl App {
 
     fn member_over_broker(task: &Task, keys: &[Key], scheme: &str) -> anyhow::Result<Self> {
         let server = task.addresses.first().context("no address for the broker")?;
-        let builder = Mesh::builder(CLUSTER)
-            .name(format!("bench-{}", task.index))
+        let builder = mesh_builder(task)
             .broker(weft_broker::from_url(&format!("{scheme}://{server}"))?)
-            .key(MeshKey::from_bytes(MESH_KEY))
-            .watch_capacity(WATCH_BATCHES);
+            .key(MeshKey::from_bytes(MESH_KEY));
         let runtime = runtime()?;
         let mesh = runtime.block_on(builder.start())?;
         let app = Self::with_filled_cache(task, keys, mesh, runtime)?;
@@ -166,6 +163,15 @@ impl App {
         )
     }
 
+    /// Prepares the call that an application would make for one key or for several.
+    #[inline]
+    pub(super) fn invalidate<'a>(&'a self, keys: &'a [Key]) -> Invalidate<'a, &'a Key> {
+        match keys {
+            [key] => self.cache.invalidate(key),
+            _ => self.cache.invalidate_keys(keys),
+        }
+    }
+
     /// Returns a probe for this member's traffic. It must be called outside of any tokio runtime.
     pub(crate) fn wire_probe(&self) -> anyhow::Result<TrafficProbe> {
         let (mesh, runtime) = (self.mesh.clone(), runtime()?);
@@ -186,6 +192,16 @@ impl App {
                 packets_out: metrics.packets.sent,
             }))
         }))
+    }
+}
+
+/// Returns a builder with the settings that every transport shares.
+fn mesh_builder(task: &Task) -> MeshBuilder {
+    let name = format!("bench-{}", task.index);
+    let builder = Mesh::builder(CLUSTER).name(name).watch_capacity(WATCH_BATCHES);
+    match task.send_interval {
+        Some(interval) => builder.send_interval(interval),
+        None => builder,
     }
 }
 
@@ -224,7 +240,7 @@ fn runtime() -> std::io::Result<Runtime> {
 /// A member that publishes invalidations.
 pub(super) struct MeshPublisher {
     app: App,
-    /// Acknowledgements to wait for after each record.
+    /// Acknowledgements to wait for after each call.
     acks: Option<usize>,
 }
 
@@ -236,8 +252,8 @@ impl MeshPublisher {
 }
 
 impl Publisher for MeshPublisher {
-    fn publish(&mut self, key: &Key) -> anyhow::Result<()> {
-        let invalidate = self.app.cache.invalidate(key);
+    fn publish(&mut self, keys: &[Key]) -> anyhow::Result<()> {
+        let invalidate = self.app.invalidate(keys);
         if let Some(peers) = self.acks {
             self.app.runtime.block_on(invalidate.acked(peers).into_future())?;
             return Ok(());
