@@ -3,7 +3,7 @@
 //! Each key becomes one record, and so does a tag, prefix, pattern or namespace. Queue slots are
 //! reserved first, so a rejected call changes nothing and an applied change is always published.
 
-use std::slice;
+use std::array;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -186,7 +186,7 @@ impl<'a> Request<'a> {
             })?;
         }
         match selector {
-            Selector::Key(key) => target.invalidate_keys(slice::from_ref(key), options),
+            Selector::Key(key) => target.invalidate_keys(array::from_ref(key), options),
             Selector::Broad(kind, text) => target.invalidate_broad(*kind, text.as_deref(), options),
             Selector::Keys(published, keys) => {
                 if portion == Portion::Whole {
@@ -372,13 +372,20 @@ impl Target<'_> {
         }
     }
 
-    /// Invalidates all of the keys, or none.
-    #[inline(always)] // so that the loops vanish for a single key
-    fn invalidate_keys(&self, keys: &[Text], options: &Options) -> Result<(), PublishError> {
-        let mut hashes = SmallVec::<[u64; 1]>::from_elem(0, keys.len());
-        let hashes = hashes.as_mut_slice();
-        hashes.iter_mut().zip(keys).for_each(|(hash, key)| *hash = self.publisher.hash(key).0);
+    /// Invalidates all of the keys, or none. Generic, so that the loops vanish for a single key.
+    fn invalidate_keys<K>(&self, keys: &K, options: &Options) -> Result<(), PublishError>
+    where
+        K: AsRef<[Text]> + ?Sized,
+    {
         self.with_namespace(|namespace, cache| {
+            let (keys, mut single, mut several) = (keys.as_ref(), [0], Vec::new());
+            let hashes = if keys.len() == 1 {
+                &mut single[..]
+            } else {
+                several.resize(keys.len(), 0);
+                &mut several[..]
+            };
+            hashes.iter_mut().zip(keys).for_each(|(hash, key)| *hash = self.publisher.hash(key).0);
             let mut ahead = hashes.iter().map(|&hash| KeyHash(hash));
             if let Some(cache) = cache {
                 // Overlaps the memory accesses with the reservation.
@@ -437,20 +444,18 @@ impl Target<'_> {
         &self,
         call: impl FnOnce(&NamespaceRef, Option<&dyn AnyCache>) -> Result<R, PublishError>,
     ) -> Result<R, PublishError> {
-        match self.namespace {
-            NamespaceOrCache::Cache(cache, namespace) => {
-                let _changing = ChangeGuard::begin(cache);
-                call(namespace, Some(cache))
-            }
+        let by_name;
+        let (namespace, cache) = match self.namespace {
+            NamespaceOrCache::Cache(cache, namespace) => (namespace, Some(cache)),
             NamespaceOrCache::Name(name) => {
-                let namespace = self.registry.namespace(name)?;
-                let cache = self.registry.cache_named(name);
-                if cache.is_none() {
+                by_name = (self.registry.namespace(name)?, self.registry.cache_named(name));
+                if by_name.1.is_none() {
                     self.registry.resumption().mark_missed(name);
                 }
-                let _changing = cache.as_deref().map(ChangeGuard::begin);
-                call(&namespace, cache.as_deref())
+                (&by_name.0, by_name.1.as_deref())
             }
-        }
+        };
+        let _changing = cache.map(ChangeGuard::begin);
+        call(namespace, cache)
     }
 }
