@@ -83,10 +83,54 @@ fn reads_reports_throughput_and_p99_of_weft_and_redis() {
 }
 
 #[test]
+fn cache_reports_resident_memory_at_the_default_capacity() {
+    let stdout = run("cache --only default_memory --rounds 1 --output json", None);
+    let report: Value = serde_json::from_str(&stdout).expect("stdout should be one JSON report");
+    for cache in ["weft", "moka", "quick_cache"] {
+        let bytes = |field: &str| number(&report, &format!("/default_memory/{cache}/{field}"));
+        // Both cases have 10,000 entries, whose keys and values take 32 bytes.
+        assert!(bytes("bytes_per_entry") > 32.0, "{cache} in {report}");
+        assert!(bytes("small_caches_bytes") > 320_000.0, "{cache} in {report}");
+        assert!(bytes("empty_bytes") < bytes("bytes_per_entry") * 10_000.0, "{cache} in {report}");
+    }
+    assert_eq!(
+        report["ratios"][0]["measured"],
+        report["default_memory"]["weft"]["bytes_per_entry"]
+    );
+}
+
+#[test]
 fn cluster_measures_encrypted_weft_by_default() {
     let report = report("cluster --rate 0 --records 1000 --rounds 1", &["weft", "weft-sealed"]);
     assert_eq!((&report["records"], &report["lost"]), (&1000.into(), &0.into()));
     assert!(number(&report, "/peers_compared/weft-sealed/records_per_second") > 0.0, "{report}");
+}
+
+#[test]
+fn cluster_gives_every_system_the_same_keys_per_call() {
+    // The last call has only 50 keys.
+    let flags = "cluster --rate 0 --records 1050 --rounds 1 --keys-per-call 100";
+    let report = report(&format!("{flags} --systems weft-sealed,nats,redis"), &["nats"]);
+    assert_eq!(report["keys_per_call"], 100);
+    let path = |system: &str, field: &str| format!("/peers_compared/{system}/{field}");
+    for (index, broker) in ["nats", "redis"].into_iter().enumerate() {
+        assert_eq!(number(&report, &path(broker, "records")), 1050.0);
+        // A key has 15 bytes, and a message of its own would take more than 30.
+        assert!(number(&report, &path(broker, "wire_bytes_per_record")) < 20.0, "{report}");
+        let [weft, broker] = ["weft-sealed", broker].map(|it| path(it, "records_per_second"));
+        assert_ratio(&report, index, None, [&weft, &broker]);
+    }
+}
+
+#[test]
+fn cluster_with_a_send_interval_compares_cpu_time_with_redis() {
+    let flags = "cluster --rate 1000 --records 500 --rounds 1 --send-interval 20ms";
+    let report = report(&format!("{flags} --systems weft-sealed,redis"), &["redis"]);
+    assert_eq!(report["send_interval_us"], 20_000);
+    assert!(number(&report, "/peers_compared/weft-sealed/packets_per_record") < 0.5, "{report}");
+    let [weft, redis] = ["weft-sealed", "redis"]
+        .map(|system| format!("/peers_compared/{system}/cpu_us_per_record"));
+    assert_ratio(&report, 0, Some(1.0), [&weft, &redis]);
 }
 
 /// Runs one broker benchmark with a light load and returns its report for each broker.

@@ -45,6 +45,7 @@ use crate::progress::Progress;
 use crate::{Output, machine};
 
 pub(crate) use self::allocator::CountingAllocator;
+pub(crate) use self::memory::{CHILD_COMMAND, MemoryRound};
 
 /// Odd, so that the median is the result of an actual round.
 const ROUNDS_DEFAULT: u16 = 81;
@@ -63,10 +64,13 @@ const ACCESSES_QUICK: usize = 60_000;
 /// Fields of the JSON output (Weft's own row is `weft`, and its second run `weft-copy`):
 ///   SCENARIO          {contender: {"mops": {threads: millions of operations per second}, "p50_ns",
 ///                     "p99_ns", "p999_ns", "hit_ratio", "resident", "capacity", ...}}
+///   default_memory    {contender: resident bytes: "bytes_per_entry" among 10,000, "empty_bytes" of
+///                     one cache, "small_caches_bytes" of a hundred caches of a hundred entries}
 ///   bytes_per_entry   {contender: bytes}
 ///   own_costs         "cache_us": creating a cache; "tag_us", "prefix_us": an invalidation that
 ///                     matches no entry; "million_us": invalidating a million entries by tag, by
-///                     prefix and by pattern; "write_p99_us": a write in a mesh
+///                     prefix and by pattern; "write_p99_us": a write in a mesh;
+///                     "growth_pause_us": the longest insertion into a growing table
 ///   hit_ratio         {"TRACE@SIZE%": {contender: hits per access, "optimum": best possible}}
 ///   hit_ratio_mean    mean hit ratio for each size
 ///   hit_ratio_detail  hit ratios with each contender's final entry count
@@ -122,6 +126,13 @@ fn percent(text: &str) -> Result<f64, String> {
     Err("the size must be greater than 0 and at most 100 percent".to_owned())
 }
 
+/// Throughput scenarios with default settings and an application's value type.
+const DEFAULT_SCENARIOS: [Scenario; 4] = [
+    Scenario::DefaultHit1k,
+    Scenario::DefaultHit10k,
+    Scenario::DefaultReload,
+    Scenario::DefaultMixed,
+];
 /// Throughput scenarios for caches with expiry and single-flight loads.
 const LOADING_SCENARIOS: [Scenario; 4] =
     [Scenario::TtlHit1k, Scenario::TtlHit10k, Scenario::TtlHit10kDefault, Scenario::LoadMiss];
@@ -204,6 +215,7 @@ fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results
     let mut results = Results {
         setting: setting(options, &config),
         speed: Vec::new(),
+        footprints: Vec::new(),
         memory: Vec::new(),
         costs: None,
         idle_percent: None,
@@ -217,6 +229,12 @@ fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results
         progress.step(Scenario::IdleTtl.name());
         results.idle_percent = Some(idle::measure(options.keys(), period)?);
     }
+    if options.is_selected(Scenario::DefaultMemory) {
+        let progress = RefCell::new(Progress::new(contender::loading::<u64>().len()));
+        let step = |label: &str| progress.borrow_mut().step(&format!("default_memory {label}"));
+        let rounds = config.rounds.min(memory::ROUNDS_MAX);
+        results.footprints = memory::measure_defaults(options.seed, rounds, &step)?;
+    }
     // Measure memory before the throughput scenarios allocate.
     if options.is_selected(Scenario::BytesPerEntry) {
         let progress = RefCell::new(Progress::new(10));
@@ -227,7 +245,7 @@ fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results
         let rounds = config.rounds.min(weft_ops::ROUNDS_MAX);
         let progress = RefCell::new(Progress::new(5 * rounds));
         let step = |label: &str| progress.borrow_mut().step(&format!("own_costs {label}"));
-        results.costs = Some(weft_ops::measure(rounds, &step)?);
+        results.costs = Some(weft_ops::measure((rounds, options.keys()), &step)?);
     }
     measure_speed(options, &config, &mut results)?;
     if options.is_selected(Scenario::HitRatio) {
@@ -266,12 +284,20 @@ fn measure_speed(
     let text = [selected(&LOADING_SCENARIOS), selected(&STRING_KEY_SCENARIOS)].concat();
     let (structs, numbers) =
         (selected(&[Scenario::Mixed80Struct]), selected(&INTEGER_KEY_SCENARIOS));
-    let scenario_count = text.len() + structs.len() + numbers.len();
+    let defaults = selected(&DEFAULT_SCENARIOS);
+    let scenario_count = defaults.len() + text.len() + structs.len() + numbers.len();
     if scenario_count == 0 {
         return Ok(());
     }
     let progress = RefCell::new(Progress::new(scenario_count * config.rounds));
     let step = |label: &str| progress.borrow_mut().step(label);
+    for scenario in defaults {
+        let count = options.keys().min(speed::MANY_ENTRIES);
+        let keys = workload::text_keys(options.seed, count);
+        let dataset = Dataset { keys, values: workload::users(count) };
+        let rows = speed::measure(scenario, contender::loading(), &dataset, config, &step)?;
+        results.speed.push((scenario, rows));
+    }
     let text_keys = || workload::text_keys(options.seed, options.keys());
     for scenario in structs {
         let dataset = Dataset { keys: text_keys(), values: workload::users(options.keys()) };
