@@ -37,7 +37,7 @@ use weft_proto::id::KeyHash;
 use weft_proto::shards::{SHARDS, ShardSet, shard_of};
 
 use crate::pattern::Pattern;
-use crate::raw::{NoMemory, NodeRef, Zeroed, prefetch, prefetch_for_write};
+use crate::raw::{NoMemory, NodeRef, SHARDS_MAX, Zeroed, prefetch, prefetch_for_write};
 use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use crate::sync::{Home, INTERLEAVED, Mutex, MutexGuard, PoisonError};
@@ -177,6 +177,13 @@ pub(super) fn bucket(hash: KeyHash) -> usize {
     (hash.0 >> BUCKET_SHIFT) as usize & (BUCKETS - 1)
 }
 
+/// Returns the index of a hash's stamp. The stamps of one table shard are adjacent, so writers to
+/// different shards share no cache line, and a batch that is sorted by shard stays in a few pages.
+#[inline]
+fn stamp_index(hash: KeyHash) -> usize {
+    bucket(hash) % SHARDS_MAX * (BUCKETS / SHARDS_MAX) + bucket(hash) / SHARDS_MAX
+}
+
 impl Fence {
     pub(super) fn new() -> Result<Self, NoMemory> {
         Self::with_counter(Arc::new(CachePadded::new(AtomicU64::new(0))))
@@ -246,7 +253,7 @@ impl Fence {
     /// The Release store pairs with the load in [`overtaken`](Self::overtaken).
     #[inline]
     pub(super) fn stamp(&self, hash: KeyHash, seq: FenceSeq) {
-        let stamp = &self.buckets[bucket(hash)];
+        let stamp = &self.buckets[stamp_index(hash)];
         let seq = if stamp.load(Relaxed) <= seq.0 { seq } else { self.advance() };
         stamp.store(seq.0, Release);
         if let Some(changed_keys) = &self.changed_keys {
@@ -257,13 +264,13 @@ impl Fence {
     /// Prefetches a stamp that is about to be compared.
     #[inline]
     pub(super) fn prefetch(&self, hash: KeyHash) {
-        prefetch(&raw const self.buckets[bucket(hash)]);
+        prefetch(&raw const self.buckets[stamp_index(hash)]);
     }
 
     /// Prefetches a stamp that is about to be written.
     #[inline]
     pub(super) fn prefetch_for_stamp(&self, hash: KeyHash) {
-        prefetch_for_write(&raw const self.buckets[bucket(hash)]);
+        prefetch_for_write(&raw const self.buckets[stamp_index(hash)]);
     }
 
     /// Prefetches the counter before an [`advance`](Self::advance).
@@ -433,7 +440,7 @@ impl Fence {
     /// because the Acquire loads pair with the Release stores of the stamps.
     #[inline]
     pub(super) fn overtaken(&self, hash: KeyHash, ticket: Ticket) -> bool {
-        self.buckets[bucket(hash)].load(Acquire) > ticket.seq
+        self.buckets[stamp_index(hash)].load(Acquire) > ticket.seq
             || self.flushed_since(hash, ticket.seq)
     }
 

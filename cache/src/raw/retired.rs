@@ -35,10 +35,21 @@ const WEIGHTED_BACKLOG_MIN: u64 = 1 << 12;
 /// that the application keeps creating caches while a destructor blocks.
 pub(crate) const STORE_BACKLOG_MAX: usize = 1 << 10;
 
+/// The causes of removal, in the order of their discriminants.
+const CAUSES: [RemovalCause; 4] = {
+    use RemovalCause::{Evicted, Expired, Invalidated, Replaced};
+    [Expired, Evicted, Invalidated, Replaced]
+};
+/// Bits of a node's address that alignment leaves zero.
+const CAUSE_MASK: usize = CAUSES.len() - 1;
+
 /// An unlinked node that readers may still hold. It must be passed to [`RetiredNodes`], because
 /// dropping it leaks the node.
 #[must_use = "a retired node is leaked unless it is passed to `RetiredNodes`"]
-pub(crate) struct Retired<V>(NonNull<Node<V>>);
+pub(crate) struct Retired<V>(
+    /// The bits of [`CAUSE_MASK`] hold the cause, which halves the memory of a batch.
+    NonNull<Node<V>>,
+);
 
 // SAFETY: Like `OwnedNode`, this type owns its node, and it never accesses the node.
 unsafe impl<V: Send> Send for Retired<V> {}
@@ -51,12 +62,23 @@ impl<V> Retired<V> {
         Self(node)
     }
 
+    #[inline]
+    fn with_cause(self, cause: RemovalCause) -> Self {
+        debug_assert_eq!(CAUSES[cause as usize], cause);
+        Self(self.0.map_addr(|addr| addr | cause as usize & CAUSE_MASK))
+    }
+
+    fn cause(&self) -> RemovalCause {
+        CAUSES[self.0.addr().get() & CAUSE_MASK]
+    }
+
     /// # Safety
     /// No reader may still hold the node.
     pub(super) unsafe fn into_owned(self) -> OwnedNode<V> {
-        // SAFETY: The contract of `new` gives the pointer's origin and unique ownership, and the
-        // caller guarantees that no reader remains.
-        unsafe { OwnedNode::from_raw(self.0) }
+        const { assert!(align_of::<Node<V>>() > CAUSE_MASK) };
+        // SAFETY: The subtraction restores the pointer of `new`, whose contract gives its origin and
+        // unique ownership. The caller guarantees that no reader remains.
+        unsafe { OwnedNode::from_raw(self.0.byte_sub(self.cause() as usize)) }
     }
 }
 
@@ -292,7 +314,7 @@ fn dispose_of_batches<V: Send + 'static>(batches: SegQueue<Vec<OwnedNode<V>>>) {
 
 /// A shard's current batch of retired nodes, and its total weight if entries are weighted.
 pub(crate) struct RetiredNodes<V> {
-    retired: Vec<(Retired<V>, RemovalCause)>,
+    retired: Vec<Retired<V>>,
     weight: u64,
 }
 
@@ -309,12 +331,12 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
     #[inline]
     pub(crate) fn push(
         &mut self,
-        node: (Retired<V>, RemovalCause),
+        (node, cause): (Retired<V>, RemovalCause),
         weight: u64,
         guard: &Guard,
         garbage: &Garbage<V>,
     ) {
-        self.retired.push(node);
+        self.retired.push(node.with_cause(cause));
         // A new batch is rarely in the CPU cache, and a store that misses stalls the next removal.
         prefetch_for_write(self.retired.as_ptr_range().end.wrapping_byte_add(LINE_BYTES));
         self.weight += weight;
@@ -338,19 +360,21 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
         }
         let garbage = garbage.clone();
         guard.defer_without_collecting(move || {
-            let nodes = batch.into_iter();
-            // SAFETY: Each node was unlinked before this closure was deferred, and the closure runs
-            // only after all guards held at that time are dropped. Guards created later cannot have
-            // reached the nodes, which were already unlinked.
-            garbage
-                .reclaim(nodes.map(|(node, cause)| (unsafe { node.into_owned() }, cause)), weight);
+            let nodes = batch.into_iter().map(|node| {
+                let cause = node.cause();
+                // SAFETY: Each node was unlinked before this closure was deferred, and the closure
+                // runs only after all guards held at that time are dropped. Guards created later
+                // cannot have reached the nodes, which were already unlinked.
+                (unsafe { node.into_owned() }, cause)
+            });
+            garbage.reclaim(nodes, weight);
         });
     }
 }
 
 impl<V> Drop for RetiredNodes<V> {
     fn drop(&mut self) {
-        for (node, _) in self.retired.drain(..) {
+        for node in self.retired.drain(..) {
             // SAFETY: `RetiredNodes` is dropped only with its table, which is no longer borrowed,
             // so there are no readers.
             drop(unsafe { node.into_owned() });
