@@ -19,6 +19,8 @@ use super::retired::Retired;
 
 /// Slots per bucket. Together with the marks and links, they fill a 64-byte cache line.
 pub(crate) const SLOTS: usize = 7;
+/// The first slots, which hold four in five entries of a full table and more of any other.
+const USUAL_SLOTS: usize = 4;
 /// The value at which an access mark saturates.
 pub(crate) const MARK_MAX: u32 = 3;
 const MARK_BITS: usize = 2;
@@ -122,9 +124,8 @@ impl<V> Bucket<V> {
 
     /// Returns one of the nodes that have this fingerprint, and its slot.
     ///
-    /// In a sparse table, nearly every entry is in the first slot. Otherwise the slot is random,
-    /// and a loop that stopped there would be mispredicted, so the others are searched without a
-    /// branch.
+    /// The slot is random, and a loop that stopped there would be mispredicted, so the only branch
+    /// is the one after the [usual slots](USUAL_SLOTS).
     #[inline]
     pub(crate) fn any_matching<'g>(
         &self,
@@ -134,10 +135,11 @@ impl<V> Bucket<V> {
         // Pairs with the Release store in `replace`, so the node is fully initialised.
         let load = |slot: usize| self.slots[slot].load(Acquire);
         let is_match = |word| Fingerprint::of(word) == fingerprint;
-        let mut word = load(0);
+        let select = |selected, word| select_unpredictable(is_match(word), word, selected);
+        let mut word = (1..USUAL_SLOTS).map(load).fold(load(0), select);
         if !is_match(word) {
-            let select = |selected, word| select_unpredictable(is_match(word), word, selected);
-            word = Some((2..SLOTS).map(load).fold(load(1), select)).filter(|&it| is_match(it))?;
+            let selected = (USUAL_SLOTS + 1..SLOTS).map(load).fold(load(USUAL_SLOTS), select);
+            word = Some(selected).filter(|&it| is_match(it))?;
         }
         let node = node_of(word)?;
         // SAFETY: See `node`.
