@@ -24,7 +24,7 @@ const LARGE_UDP_BURST_RECORDS: usize = 1_024;
 /// and are fetched faster afterwards.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(5);
 
-/// What carries a peer's packets.
+/// The transport of a peer's packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Carrier {
     /// A standalone mesh, which has no timer to end a pause.
@@ -86,7 +86,8 @@ mod tests {
     const START: Instant = Instant::ZERO;
     const BROKER: Carrier = Carrier::Broker { is_connected: true };
 
-    /// Returns the pause after iterations that each published and left the given numbers of records.
+    /// Returns the pause after iterations that each published and left the given numbers of
+    /// records.
     fn pause_after(carrier: Carrier, iterations: &[(usize, usize)]) -> Option<Duration> {
         let mut gathering = Gathering { carrier, ..Gathering::default() };
         iterations.iter().for_each(|&(records, left)| gathering.on_published(START, records, left));

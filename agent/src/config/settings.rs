@@ -195,8 +195,8 @@ settings! {
     };
     /// Least time between packets with this peer's records, up to 100ms [default: 0s]
     ///
-    /// A few milliseconds, such as 4ms, save CPU time on every peer and delay invalidations by up to
-    /// that long. A record is not delayed if none was sent in the last interval, if it has high
+    /// A few milliseconds, such as 4ms, save CPU time on every peer and delay invalidations by up
+    /// to that long. A record is not delayed if none was sent in the last interval, if it has high
     /// priority, or if a caller waits for it.
     SEND_INTERVAL = flag("send-interval", Text, "DURATION"),
     send_interval: Duration = text_or(Duration::ZERO, value::send_interval)

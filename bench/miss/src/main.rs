@@ -10,7 +10,8 @@ use weft::{Cache, Mesh};
 /// Large enough for ordinary reclamation. Writers to a smaller cache free memory more eagerly.
 const CAPACITY: u32 = 20_000;
 
-/// Fills a cache until it evicts steadily, and then loads as many further keys as the argument says.
+/// Fills a cache until it evicts steadily, and then loads as many further keys as the argument
+/// says.
 fn main() -> anyhow::Result<()> {
     let misses = std::env::args().nth(1).and_then(|misses| misses.parse().ok());
     let misses: u32 = misses.context("expected the number of misses as the only argument")?;

@@ -4,8 +4,8 @@
 //! by the number of resident entries, and subtracts the key and value. Capacity is 5 % above the
 //! entry count. Memory allocated before the first insert is included.
 //!
-//! [`measure_defaults`] leaves most of the capacity unused, so what counts is the pages that a cache
-//! touches. It reports how much a new process grows, including keys and values.
+//! [`measure_defaults`] leaves most of the capacity unused, so what counts is the pages that a
+//! cache touches. It reports how much a new process grows, including keys and values.
 
 use std::env;
 use std::process::{Command, Stdio};

@@ -251,7 +251,8 @@ impl Report {
     }
 
     /// Evaluates the targets of encrypted Weft: throughput at full speed on loopback, and at a
-    /// limited rate, latency if the network has a simulated `delay` or CPU time with a send interval.
+    /// limited rate, latency if the network has a simulated `delay` or CPU time with a send
+    /// interval.
     #[must_use]
     pub(crate) fn targets(&self, delay: Option<Duration>) -> Vec<Target> {
         let targets = match (self.rate, delay) {

@@ -76,8 +76,8 @@ impl<V> Retired<V> {
     /// No reader may still hold the node.
     pub(super) unsafe fn into_owned(self) -> OwnedNode<V> {
         const { assert!(align_of::<Node<V>>() > CAUSE_MASK) };
-        // SAFETY: The subtraction restores the pointer of `new`, whose contract gives its origin and
-        // unique ownership. The caller guarantees that no reader remains.
+        // SAFETY: The subtraction restores the pointer of `new`, whose contract gives its origin
+        // and unique ownership. The caller guarantees that no reader remains.
         unsafe { OwnedNode::from_raw(self.0.byte_sub(self.cause() as usize)) }
     }
 }

@@ -11,8 +11,8 @@
 //! which makes the policy follow recency when the working set drifts.
 //!
 //! The queue identifies slots by their contents and skips those that have changed, so removing an
-//! entry does not touch the queue. `weight` extends the policy to stores that are limited by weight,
-//! and `resize` fits the bucket array to the entries.
+//! entry does not touch the queue. `weight` extends the policy to stores that are limited by
+//! weight, and `resize` fits the bucket array to the entries.
 
 mod resize;
 mod weight;

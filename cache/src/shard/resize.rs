@@ -26,7 +26,8 @@ impl<V: Send + Sync + 'static> Shard<V> {
                 || self.buckets_in_use(context) == context.buckets.len())
     }
 
-    /// Resizes a crowded or sparse array, which ends the use of `context`. Returns `true` if it did.
+    /// Resizes a crowded or sparse array, which ends the use of `context`. Returns `true` if it
+    /// did.
     ///
     /// Without memory for a new array, the shard keeps the old one and evicts from full chains.
     #[cold]

@@ -5,7 +5,8 @@
 //! the removal of unattached entries after a lease's expiry depends on it.
 //!
 //! A sweep after a bulk invalidation visits every entry. A periodic sweep visits only the buckets
-//! whose [deadline](crate::deadlines) has passed. Both first shrink a shard's array if it is sparse.
+//! whose [deadline](crate::deadlines) has passed. Both first shrink a shard's array if it is
+//! sparse.
 
 use std::sync::Arc;
 use std::time::Duration;

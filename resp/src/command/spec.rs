@@ -155,8 +155,8 @@ impl<H: Copy> Spec<H> {
         self.is_write() && types.into_iter().any(|category| self.is(category))
     }
 
-    /// Returns whether it [edits elements](Self::edits_elements), and uses only its first argument's
-    /// key.
+    /// Returns whether it [edits elements](Self::edits_elements), and uses only its first
+    /// argument's key.
     pub(crate) fn edits_one_collection(&self) -> bool {
         self.edits_elements() && self.key_range == (1, 1, 1) && !self.has_movable_keys()
     }

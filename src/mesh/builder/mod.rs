@@ -463,9 +463,9 @@ impl MeshBuilder {
     /// crash loses the records that are held back. Their horizons wait for those records, so
     /// keep the interval well below any staleness bound.
     ///
-    /// A record is not delayed if none was sent in the last interval, if it has high priority, or if
-    /// a caller waits for it: for acknowledgements, a consistency token, a replicated write or the
-    /// peer's departure. A publish queue that is half full also ends the wait.
+    /// A record is not delayed if none was sent in the last interval, if it has high priority, or
+    /// if a caller waits for it: for acknowledgements, a consistency token, a replicated write or
+    /// the peer's departure. A publish queue that is half full also ends the wait.
     #[doc(alias("linger", "batching"))]
     #[must_use]
     pub const fn send_interval(mut self, interval: Duration) -> Self {

@@ -56,7 +56,7 @@ pub(super) struct Backlog {
     popped: CachePadded<AtomicU64>,
 }
 
-/// What the next call can join without overtaking a record.
+/// The run or group that the next call can join without overtaking a record.
 #[derive(Debug, Default)]
 struct Tail {
     run: Option<Entry>,
