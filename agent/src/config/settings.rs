@@ -197,7 +197,7 @@ settings! {
     ///
     /// A few milliseconds, such as 4ms, save CPU time on every peer and delay invalidations by up
     /// to that long. A record is not delayed if none was sent in the last interval, if it has high
-    /// priority, or if a caller waits for it.
+    /// priority, or if a caller waits for acknowledgements or a consistency token.
     SEND_INTERVAL = flag("send-interval", Text, "DURATION"),
     send_interval: Duration = text_or(Duration::ZERO, value::send_interval)
         => print::duration(send_interval);

@@ -4,13 +4,15 @@
 //! array merges each run of `2^shift` positions into one bucket. Positions therefore order the
 //! entries in the same way at every size, and serve as the cursors of scans and sweeps.
 //!
+//! Until its first insertion, a shard has an empty array that it shares with the others.
+//!
 //! To resize a shard, its writer links the same nodes in a new array and publishes that. The old
 //! array never changes again, apart from its access marks. A reader that is still in it sees the
 //! shard as it was at that moment, which is within the lookup. The reader's guard keeps the array
 //! alive, and also its nodes, because those can only be retired later.
 
 use std::ops::Deref;
-use std::{iter, mem, ptr, slice};
+use std::{iter, mem, slice};
 
 use super::bucket::{Bucket, SLOTS};
 use super::node::NodeRef;
@@ -33,6 +35,8 @@ const OVERFLOW_DIVISOR: usize = 8;
 const OVERFLOW_EXTRA: usize = 4;
 /// The bits of an array's address that alignment leaves zero. They hold its shift.
 const SHIFT_MASK: usize = align_of::<Bucket<()>>() - 1;
+/// The shift of the array that shards share while they have had no entry.
+const SHARED_SHIFT: u32 = SHIFT_MASK as u32;
 /// How many buckets ahead a resize prefetches the nodes, whose hashes it needs.
 const LOOKAHEAD: usize = 8;
 
@@ -44,10 +48,11 @@ pub(crate) struct Table<V> {
     /// Number of positions per shard.
     positions: usize,
     arrays: Arrays<V>,
+    _shared: Zeroed<Bucket<V>>,
 }
 
-/// Owns the current array of each shard, and the nodes that it links.
-pub(crate) struct Arrays<V>(Mutex<Vec<Zeroed<Bucket<V>>>>);
+/// Owns the current arrays, indexed by shard, and the nodes that they link.
+pub(crate) struct Arrays<V>(Mutex<Vec<Option<Zeroed<Bucket<V>>>>>);
 
 /// One array of a shard: its primary buckets, followed by its overflow buckets.
 pub(crate) struct Buckets<'g, V> {
@@ -85,6 +90,12 @@ impl Size {
             _ => (last / (primary - 1)).checked_ilog2().unwrap_or(0),
         };
         Self { shift, ..self }
+    }
+
+    /// Returns `true` for the shared array, which must stay empty.
+    #[inline]
+    pub(crate) const fn is_shared(self) -> bool {
+        self.shift == SHARED_SHIFT
     }
 
     #[inline]
@@ -129,16 +140,13 @@ impl Size {
 }
 
 impl<V> Table<V> {
-    /// Creates `shards` arrays of one primary bucket, which can grow to `positions` each.
+    /// Creates an empty table, whose shards can grow to `positions` primary buckets each.
     pub(crate) fn new(shards: usize, positions: usize) -> Result<Self, NoMemory> {
         assert!(shards.is_power_of_two() && shards <= SHARDS_MAX && positions > 0);
-        let size = Size { positions, shift: 0 }.with_primary(1);
-        let new_array = |_| Zeroed::<Bucket<V>>::new(size.buckets());
-        let arrays = (0..shards).map(new_array).collect::<Result<Vec<_>, _>>()?;
-        let word =
-            |shard: usize| arrays.get(shard).map_or(ptr::null_mut(), |array| tagged(array, size));
-        let current = std::array::from_fn(|shard| AtomicPtr::new(word(shard)));
-        Ok(Self { current, shard_mask: shards - 1, positions, arrays: Arrays(Mutex::new(arrays)) })
+        let size = Size { positions, shift: SHARED_SHIFT };
+        let (_shared, arrays) = (Zeroed::new(size.buckets())?, Arrays(Mutex::new(Vec::new())));
+        let current = std::array::from_fn(|_| AtomicPtr::new(tagged(&_shared, size)));
+        Ok(Self { current, shard_mask: shards - 1, positions, arrays, _shared })
     }
 
     /// Takes the entries, so that another thread can free them, and leaves a minimal table.
@@ -210,8 +218,9 @@ impl<V: Send + Sync + 'static> Table<V> {
             }
         }
         let mut arrays = self.arrays.0.lock().unwrap_or_else(PoisonError::into_inner);
+        arrays.resize_with(self.shard_mask + 1, || None);
         self.current[shard].store(tagged(&array, size), Release);
-        let replaced = mem::replace(&mut arrays[shard], array);
+        let replaced = arrays[shard].replace(array);
         drop(arrays);
         // This frees no node, because only `Arrays` does that.
         guard.defer_without_collecting(move || drop(replaced));
@@ -222,7 +231,7 @@ impl<V: Send + Sync + 'static> Table<V> {
 impl<V> Drop for Arrays<V> {
     fn drop(&mut self) {
         let arrays = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
-        arrays.iter_mut().flat_map(|array| array.iter_mut()).for_each(Bucket::free);
+        arrays.iter_mut().flatten().flat_map(|array| array.iter_mut()).for_each(Bucket::free);
     }
 }
 

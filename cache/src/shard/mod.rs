@@ -26,7 +26,7 @@ use super::ghost::Ghost;
 use super::lease::is_leased;
 use super::raw::{
     Bucket, Buckets, Fingerprint, Garbage, Location, NodeRef, OwnedNode, RetiredNodes, SHARDS_MAX,
-    SLOTS, Word, prefetch_for_write,
+    SLOTS, Table, Word, prefetch_for_write,
 };
 use super::removal::RemovalCause;
 use crate::sync::{Guard, INTERLEAVED};
@@ -102,13 +102,16 @@ impl Probationer {
 
 /// The state outside the shard's lock that a writer needs.
 pub(super) struct WriteContext<'a, V> {
+    pub(super) table: &'a Table<V>,
+    /// The shard's index, and its current array.
+    pub(super) index: usize,
     pub(super) buckets: Buckets<'a, V>,
     pub(super) garbage: &'a Garbage<V>,
     pub(super) guard: &'a Guard,
     /// Whether entries have weights. If not, an entry can be removed without reading its node.
     pub(super) is_weighted: bool,
-    /// Whether removals must compare the full hash, because there is no source from which to reload
-    /// an entry removed by mistake.
+    /// Whether removals must compare the full hash. Either there is no source from which to reload
+    /// an entry removed by mistake, or the array is small, and its buckets tell fewer hashes apart.
     pub(super) is_exact: bool,
 }
 
@@ -188,7 +191,11 @@ impl<V: Send + Sync + 'static> Shard<V> {
     }
 
     /// Inserts a node, replacing any entry with the same key, and evicts if the shard is full.
+    /// This must be the last use of `context`.
     pub(super) fn put(&mut self, context: &WriteContext<'_, V>, node: OwnedNode<V>) {
+        if context.buckets.size().is_shared() {
+            return self.put_first(context, node);
+        }
         let new = node.as_ref();
         let (hash, deadline) = (new.hash(), sweep_deadline(new));
         self.retired.prefetch();

@@ -3,9 +3,11 @@
 //! An insertion doubles a crowded array, up to the size that the capacity needs. A sweep shrinks a
 //! sparse one. Either holds the shard's lock while it links every entry again, and evicts nothing.
 
+use std::alloc::{Layout, handle_alloc_error};
+
 use super::{Probationer, Shard, TICK, WriteContext, find, sweep_deadline};
 use crate::deadlines::Deadlines;
-use crate::raw::{Location, Size, Table};
+use crate::raw::{Bucket, Location, OwnedNode, Size};
 
 /// Entries per primary bucket above which an array doubles. One bucket in 80 then has an overflow.
 const LOAD_MAX: usize = 3;
@@ -26,31 +28,35 @@ impl<V: Send + Sync + 'static> Shard<V> {
                 || self.buckets_in_use(context) == context.buckets.len())
     }
 
+    /// Gives the shard an array of its own, and inserts its first entry.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn put_first(&mut self, context: &WriteContext<'_, V>, node: OwnedNode<V>) {
+        if !self.resize(context, context.buckets.size().with_primary(1)) {
+            // This array is about as small as a node, whose allocation fails in the same way.
+            handle_alloc_error(Layout::new::<Bucket<V>>());
+        }
+        let buckets = context.table.buckets(context.index, context.guard);
+        self.put(&WriteContext { buckets, ..*context }, node);
+    }
+
     /// Resizes a crowded or sparse array, which ends the use of `context`. Returns `true` if it
     /// did.
     ///
     /// Without memory for a new array, the shard keeps the old one and evicts from full chains.
     #[cold]
     #[inline(never)]
-    pub(crate) fn fit(
-        &mut self,
-        (table, index): (&Table<V>, usize),
-        context: WriteContext<'_, V>,
-    ) -> bool {
+    pub(crate) fn fit(&mut self, context: WriteContext<'_, V>) -> bool {
         let old = context.buckets.size();
         let size = old.with_primary((self.live * SLACK).div_ceil(LOAD_MAX));
         match self.is_crowded(&context) {
-            true => self.resize((table, index), context, old.with_primary(old.primary() + 1)),
-            false => size.primary() < old.primary() && self.resize((table, index), context, size),
+            true => self.resize(&context, old.with_primary(old.primary() + 1)),
+            false => size.primary() < old.primary() && self.resize(&context, size),
         }
     }
 
-    fn resize(
-        &mut self,
-        (table, index): (&Table<V>, usize),
-        WriteContext { buckets: old, guard, .. }: WriteContext<'_, V>,
-        size: Size,
-    ) -> bool {
+    fn resize(&mut self, context: &WriteContext<'_, V>, size: Size) -> bool {
+        let &WriteContext { table, index, buckets: ref old, guard, .. } = context;
         let mut deadlines = Deadlines::new();
         let resized = table.resize(index, size, guard, |node| {
             deadlines.lower(size.home(node.hash()), size.primary(), sweep_deadline(node));
@@ -62,7 +68,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         // A weight limit can start probation long before the array has its full size.
         self.probation.retain_mut(|queued| {
             let found = queued
-                .slot(&old)
+                .slot(old)
                 .and_then(|(bucket, slot)| bucket.node(slot, guard))
                 .and_then(|node| find(&new, node.hash(), node.key(), guard));
             let Some((Location { bucket, slot }, _)) = found else { return false };

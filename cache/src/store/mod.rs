@@ -699,7 +699,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let before = context.is_weighted.then(|| self.weight.before_change(shard));
         let result = change(shard, &context);
         if shard.len() > entries && shard.is_crowded(&context) {
-            shard.fit((&self.table, index), self.context(index, guard));
+            shard.fit(context);
         }
         if let Some(before) = before {
             self.weight.after_change(shard, before);
@@ -712,8 +712,9 @@ impl<V: Send + Sync + 'static> Store<V> {
     fn context<'a>(&'a self, index: usize, guard: &'a Guard) -> WriteContext<'a, V> {
         let buckets = self.table.buckets(index, guard);
         let is_weighted = self.settings.weigher.is_some();
-        let is_exact = self.settings.has_versions;
-        WriteContext { buckets, garbage: &self.garbage, guard, is_weighted, is_exact }
+        let is_exact = self.settings.has_versions || !buckets.size().is_full();
+        let (table, garbage) = (&self.table, &self.garbage);
+        WriteContext { table, index, buckets, garbage, guard, is_weighted, is_exact }
     }
 
     #[inline]

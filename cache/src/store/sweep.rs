@@ -205,7 +205,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     fn fit(&self, index: usize) -> bool {
         let guard = pin();
         let mut shard = lock(&self.shards[index]);
-        shard.fit((&self.table, index), self.context(index, &guard))
+        shard.fit(self.context(index, &guard))
     }
 
     /// Sweeps a part of a shard. Returns the position to continue at, or `None` at the shard's end.

@@ -62,6 +62,15 @@ fn table_follows_the_entries_and_not_the_capacity() {
 }
 
 #[test]
+fn removal_spares_a_neighbour_that_a_full_array_would_keep_apart() {
+    let store = store(DEFAULT_CAPACITY);
+    let (kept, removed) = (KeyHash(7 << 49), KeyHash(7 << 49 | 1 << 31));
+    store.put(kept, b"k", 1);
+    store.remove(removed);
+    assert_eq!(store.get(kept, b"k"), Some(1));
+}
+
+#[test]
 fn turnover_below_the_capacity_evicts_nothing() {
     // Just below the load at which the array doubles, so that overflow buckets run out.
     const ENTRIES: u64 = 180;
