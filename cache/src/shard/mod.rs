@@ -193,9 +193,6 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// Inserts a node, replacing any entry with the same key, and evicts if the shard is full.
     /// This must be the last use of `context`.
     pub(super) fn put(&mut self, context: &WriteContext<'_, V>, node: OwnedNode<V>) {
-        if context.buckets.size().is_shared() {
-            return self.put_first(context, node);
-        }
         let new = node.as_ref();
         let (hash, deadline) = (new.hash(), sweep_deadline(new));
         self.retired.prefetch();
@@ -203,17 +200,18 @@ impl<V: Send + Sync + 'static> Shard<V> {
         let (home, existing) =
             (size.home(hash), find(&context.buckets, hash, new.key(), context.guard));
         let old_weight = existing.map_or(0, |(_, old)| u64::from(old.weight()));
-        self.weight += u64::from(new.weight());
         let (location, is_main) = match existing {
             Some((location, _)) => {
-                self.weight -= old_weight;
                 let bucket = &context.buckets[location.bucket];
                 bucket.record_hit(location.slot);
                 (location, bucket.is_main(location.slot))
             }
             None => {
                 self.prefetch_eviction(context, hash);
-                let location = self.allocate_slot(context, home);
+                let Some(location) = self.allocate_slot(context, home) else {
+                    let buckets = context.table.buckets(context.index, context.guard);
+                    return self.put(&WriteContext { buckets, ..*context }, node);
+                };
                 self.live += 1;
                 let is_main = self.has_spare_capacity() || self.should_readmit(context, hash);
                 context.buckets[location.bucket].set_mark(location.slot, 0);
@@ -222,6 +220,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
                 (location, is_main)
             }
         };
+        self.weight = self.weight - old_weight + u64::from(new.weight());
         self.deadlines.lower(home, size.primary(), deadline);
         let bucket = &context.buckets[location.bucket];
         if let Some(old) = bucket.set(location.slot, Fingerprint::from_hash(hash), node) {
@@ -346,15 +345,24 @@ impl<V: Send + Sync + 'static> Shard<V> {
         find(&context.buckets, hash, key, context.guard).map(|(_, node)| node)
     }
 
-    /// Returns a free slot in the chain that starts at `home`. If the chain is full and cannot be
-    /// extended, evicts its least frequently hit entry.
+    /// Returns a free slot in the chain that starts at `home`, or `None` if the array has grown.
     #[inline]
-    fn allocate_slot(&mut self, context: &WriteContext<'_, V>, home: usize) -> Location {
-        let free = context.buckets.free_slot(home, &mut self.overflow);
-        free.unwrap_or_else(|| self.evict_from_chain(context, home))
+    fn allocate_slot(&mut self, context: &WriteContext<'_, V>, home: usize) -> Option<Location> {
+        let has_room = !self.is_crowded(context.buckets.size());
+        let free = has_room.then(|| context.buckets.free_slot(home, &mut self.overflow)).flatten();
+        free.or_else(|| self.make_room(context, home))
     }
 
+    /// Grows the array if possible. Otherwise, a full chain loses its least frequently hit entry.
     #[cold]
+    fn make_room(&mut self, context: &WriteContext<'_, V>, home: usize) -> Option<Location> {
+        if self.grow(context) {
+            return None;
+        }
+        let free = context.buckets.free_slot(home, &mut self.overflow);
+        Some(free.unwrap_or_else(|| self.evict_from_chain(context, home)))
+    }
+
     fn evict_from_chain(&mut self, context: &WriteContext<'_, V>, home: usize) -> Location {
         let location = iter::successors(Some(home), |&bucket| context.buckets[bucket].next())
             .flat_map(|bucket| (0..SLOTS).map(move |slot| Location { bucket, slot }))

@@ -7,7 +7,7 @@ use std::alloc::{Layout, handle_alloc_error};
 
 use super::{Probationer, Shard, TICK, WriteContext, find, sweep_deadline};
 use crate::deadlines::Deadlines;
-use crate::raw::{Bucket, Location, OwnedNode, Size};
+use crate::raw::{Bucket, Location, Size};
 
 /// Entries per primary bucket above which an array doubles. One bucket in 80 then has an overflow.
 const LOAD_MAX: usize = 3;
@@ -16,43 +16,33 @@ const LOAD_MAX: usize = 3;
 const SLACK: usize = 2;
 
 impl<V: Send + Sync + 'static> Shard<V> {
-    /// Returns `true` if the array can double, and should.
-    ///
-    /// Overflow buckets stay linked when their entries leave, so turnover can use them up at any
-    /// load. Further collisions would then evict entries from a shard that is not full.
+    /// Returns `true` if the array must grow before it takes another entry.
     #[inline]
-    pub(crate) fn is_crowded(&self, context: &WriteContext<'_, V>) -> bool {
-        let size = context.buckets.size();
-        !size.is_full()
-            && (self.live > LOAD_MAX * size.primary()
-                || self.buckets_in_use(context) == context.buckets.len())
+    pub(super) const fn is_crowded(&self, size: Size) -> bool {
+        !size.is_full() && (self.live >= LOAD_MAX * size.primary() || size.is_shared())
     }
 
-    /// Gives the shard an array of its own, and inserts its first entry.
-    #[cold]
-    #[inline(never)]
-    pub(super) fn put_first(&mut self, context: &WriteContext<'_, V>, node: OwnedNode<V>) {
-        if !self.resize(context, context.buckets.size().with_primary(1)) {
-            // This array is about as small as a node, whose allocation fails in the same way.
+    /// Doubles the array, which ends the use of `context`. Returns `false` if it has its full size,
+    /// or there is no memory for another.
+    ///
+    /// A full chain needs this at any load. Turnover uses up the overflow buckets, which stay
+    /// linked when their entries leave, and keys that come from a scan fill one chain at a time.
+    pub(super) fn grow(&mut self, context: &WriteContext<'_, V>) -> bool {
+        let old = context.buckets.size();
+        let primary = if old.is_shared() { 1 } else { old.primary() + 1 };
+        let has_grown = !old.is_full() && self.resize(context, old.with_primary(primary));
+        if old.is_shared() && !has_grown {
+            // The first array is about as small as a node, whose allocation fails in the same way.
             handle_alloc_error(Layout::new::<Bucket<V>>());
         }
-        let buckets = context.table.buckets(context.index, context.guard);
-        self.put(&WriteContext { buckets, ..*context }, node);
+        has_grown
     }
 
-    /// Resizes a crowded or sparse array, which ends the use of `context`. Returns `true` if it
-    /// did.
-    ///
-    /// Without memory for a new array, the shard keeps the old one and evicts from full chains.
-    #[cold]
-    #[inline(never)]
-    pub(crate) fn fit(&mut self, context: WriteContext<'_, V>) -> bool {
+    /// Shrinks a sparse array, and returns `true` if it did.
+    pub(crate) fn shrink(&mut self, context: WriteContext<'_, V>) -> bool {
         let old = context.buckets.size();
         let size = old.with_primary((self.live * SLACK).div_ceil(LOAD_MAX));
-        match self.is_crowded(&context) {
-            true => self.resize(&context, old.with_primary(old.primary() + 1)),
-            false => size.primary() < old.primary() && self.resize(&context, size),
-        }
+        size.primary() < old.primary() && self.resize(&context, size)
     }
 
     fn resize(&mut self, context: &WriteContext<'_, V>, size: Size) -> bool {

@@ -687,7 +687,6 @@ impl<V: Send + Sync + 'static> Store<V> {
         result
     }
 
-    /// Runs `change`, which may insert one entry, and then grows the shard's array if necessary.
     #[inline(always)]
     fn with_locked_shard<R>(
         &self,
@@ -695,12 +694,9 @@ impl<V: Send + Sync + 'static> Store<V> {
         guard: &Guard,
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>) -> R,
     ) -> R {
-        let (context, entries) = (self.context(index, guard), shard.len());
+        let context = self.context(index, guard);
         let before = context.is_weighted.then(|| self.weight.before_change(shard));
         let result = change(shard, &context);
-        if shard.len() > entries && shard.is_crowded(&context) {
-            shard.fit(context);
-        }
         if let Some(before) = before {
             self.weight.after_change(shard, before);
         }

@@ -178,7 +178,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     fn sweep_some(&self) -> bool {
         let Some(mut cursor) = self.sweep_due() else { return false };
         for _ in 0..STEPS_PER_CALL {
-            let is_resized = cursor.position == 0 && self.fit(cursor.shard);
+            let is_resized = cursor.position == 0 && self.shrink(cursor.shard);
             let step = |shard: &mut _, context: &WriteContext<'_, V>| {
                 self.sweep_step(shard, context, cursor)
             };
@@ -199,13 +199,13 @@ impl<V: Send + Sync + 'static> Store<V> {
         true
     }
 
-    /// Fits a shard's array to its entries, and returns `true` if that changed its size.
+    /// Shrinks a shard's array if it is sparse, and returns `true` if it did.
     ///
     /// Dead entries still count, so a cache that is cleared and filled again keeps its arrays.
-    fn fit(&self, index: usize) -> bool {
+    fn shrink(&self, index: usize) -> bool {
         let guard = pin();
         let mut shard = lock(&self.shards[index]);
-        shard.fit(self.context(index, &guard))
+        shard.shrink(self.context(index, &guard))
     }
 
     /// Sweeps a part of a shard. Returns the position to continue at, or `None` at the shard's end.

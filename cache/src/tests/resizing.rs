@@ -71,6 +71,22 @@ fn removal_spares_a_neighbour_that_a_full_array_would_keep_apart() {
 }
 
 #[test]
+fn entries_in_the_order_of_a_scan_are_all_kept() {
+    for entries in [200, 3_000, 12_000] {
+        let (from, to) = (store(DEFAULT_CAPACITY), store(DEFAULT_CAPACITY));
+        put_all(&from, 0..entries);
+        let (mut numbers, mut cursor) = (Vec::new(), Some(0));
+        while let Some(start) = cursor {
+            cursor = from.scan(start, |entry| numbers.push(*entry.value()));
+        }
+        put_all(&to, numbers.into_iter());
+        assert_eq!((to.len() as u64, to.stats().evictions), (entries, 0));
+        assert!(to.table_bytes() <= 2 * from.table_bytes());
+        to.check_invariants();
+    }
+}
+
+#[test]
 fn turnover_below_the_capacity_evicts_nothing() {
     // Just below the load at which the array doubles, so that overflow buckets run out.
     const ENTRIES: u64 = 180;
