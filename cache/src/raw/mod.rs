@@ -3,8 +3,7 @@
 //! A reader holds an epoch [`Guard`](crate::sync::Guard) while it follows pointers. A writer
 //! unlinks a node and passes it to [`RetiredNodes`], which frees it after all guards held at that
 //! time are dropped. Each node is unlinked once, provided that writers change only a shard's
-//! current array, one at a time. They obtain it in one place, `Store::context`, under the shard's
-//! lock.
+//! current array, one at a time. They obtain it under the shard's lock, and again after a resize.
 //!
 //! | Module | Responsibility |
 //! | --- | --- |

@@ -1,7 +1,8 @@
 //! Keeps the size of a shard's bucket array in proportion to its entries.
 //!
-//! An insertion doubles a crowded array, up to the size that the capacity needs. A sweep shrinks a
-//! sparse one. Either holds the shard's lock while it links every entry again, and evicts nothing.
+//! An insertion doubles an array that is crowded or has a full chain, up to the size that the
+//! capacity needs. A sweep shrinks a sparse one. Either holds the shard's lock while it links every
+//! entry again, and evicts nothing.
 
 use std::alloc::{Layout, handle_alloc_error};
 
