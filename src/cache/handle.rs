@@ -415,6 +415,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             repeats: config.repeat_after.map(|delay| Box::new(Repeats::new(delay))),
             config,
             loader: Mutex::default(),
+            has_had_loader: AtomicBool::new(false),
             flights,
             namespace,
             registry,

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
@@ -192,7 +193,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let never = StalenessBug::JoinsHungLoads.is_injected().then_some(Duration::MAX);
         let caller =
             Caller::new(&self.shared, hash, key, self.shared.config.load_timeout.or(never));
-        caller.observe::<LoaderError>().await;
+        if self.shared.has_had_loader.load(Relaxed) {
+            caller.observe::<LoaderError>().await;
+        }
         caller
     }
 

@@ -140,6 +140,8 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     pub(crate) config: Config,
     /// The state shared by the namespace's loading caches, while there are any.
     pub(crate) loader: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+    /// Whether there has ever been one. Its loads can outlive it.
+    pub(crate) has_had_loader: AtomicBool,
     pub(crate) flights: Flights<V>,
     pub(crate) namespace: NamespaceRef,
     registry: Arc<Registry>,

@@ -1,6 +1,7 @@
 //! Configuration of a loading cache.
 
 use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -239,6 +240,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
         });
         *slot = Some(Arc::<OpenLoader<V>>::downgrade(&open));
         drop(slot);
+        // Relaxed: a miss that races with this merely does not wait for the first load.
+        cache.shared.has_had_loader.store(true, Relaxed);
 
         let (settings, name) = (Arc::clone(&open.settings), Reopened(cache.namespace()));
         name.check("max_loads", Some(settings.max_loads), max_loads)?;

@@ -47,8 +47,12 @@ pub(super) fn pause(hedges: u32) -> Duration {
 
 impl Hedging {
     /// Returns the age up to which a load may be merely slow.
+    #[inline]
     pub(super) fn hedge_after(&self) -> Duration {
-        HEDGE_AFTER.max(2 * Duration::from_millis(self.slowest.load(Relaxed)))
+        match self.slowest.load(Relaxed) {
+            0 => HEDGE_AFTER,
+            millis => 2 * Duration::from_millis(millis),
+        }
     }
 
     /// Charges a hedge of the overdue `load` to the budget, or returns the time until the next try.

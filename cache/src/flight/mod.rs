@@ -203,12 +203,16 @@ impl<V: Send + Sync + 'static> FlightShard<V> {
     }
 
     /// Returns the load of `key` that `is_wanted` accepts.
+    #[inline]
     fn find(
         &mut self,
         hash: KeyHash,
         key: &[u8],
         is_wanted: impl Fn(&Flight<V>) -> bool,
     ) -> Option<&mut Flight<V>> {
+        if self.loads.is_empty() {
+            return None;
+        }
         self.loads.find_mut(hash.0, |flight| *flight.key == *key && is_wanted(flight))
     }
 

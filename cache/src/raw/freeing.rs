@@ -45,6 +45,9 @@ impl<V: Send + Sync + 'static> FreeLists<V> {
     /// `thread`, the node is left for a later call.
     #[inline(always)]
     pub(crate) fn free_one(&self, thread: usize, garbage: &Garbage<V>) {
+        if !garbage.is_freed_by_writers() {
+            return;
+        }
         let Ok(mut list) = self.0[thread % LISTS].try_lock() else { return };
         let node = list.pop(garbage);
         drop(list);

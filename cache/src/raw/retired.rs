@@ -215,6 +215,11 @@ impl<V: Send + Sync + 'static> Garbage<V> {
         self.0.listener.item.is_some()
     }
 
+    #[inline]
+    pub(super) fn is_freed_by_writers(&self) -> bool {
+        !self.0.is_foreign
+    }
+
     /// Takes a batch for a writer to free.
     pub(super) fn pop(&self) -> Option<Vec<OwnedNode<V>>> {
         self.0.batches.item.as_ref()?.pop()

@@ -37,7 +37,7 @@ use weft_proto::id::KeyHash;
 use weft_proto::shards::{ShardSet, shard_of};
 
 use crate::adaptive::AdaptiveTtls;
-use crate::clock::{Clock, Tick, ticks};
+use crate::clock::{Clock, Tick};
 use crate::counters::LookupCounters;
 use crate::entry::EntryMeta;
 use crate::error::{NotStored, TooHeavy};
@@ -575,8 +575,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         let ttl = configured.or_else(|| is_leased.then_some(Duration::MAX));
         let idle = self.policies.idle(policy.number);
         let adaptive = self.adaptive_for(policy.number);
-        let now = Duration::from_nanos(self.clock.nanos());
-        let after = |time: Duration| Tick(ticks(now.saturating_add(time)).min(u32::MAX - 1));
+        let now = self.clock.nanos();
+        let after = |nanos: u64| Tick::at(now.saturating_add(nanos)).min(Tick::DISTANT);
         let jitter = policy.jitter.unwrap_or(self.settings.jitter);
         let jittered_expiry = |ttl: Duration| {
             // Any well-mixed value will do. An `f32` represents 24 bits exactly.
@@ -587,12 +587,12 @@ impl<V: Send + Sync + 'static> Store<V> {
             // The cast loses less than a nanosecond. The reduction exceeds the TTL only by
             // rounding.
             let reduction = (ttl_nanos as f64 * f64::from(fraction)) as u64;
-            after(Duration::from_nanos(ttl_nanos.saturating_sub(reduction)))
+            after(ttl_nanos.saturating_sub(reduction))
         };
         let initial = ttl.map_or(Tick::NEVER, jittered_expiry);
         if let Some(adaptive) = adaptive {
             let key = (hash.0, policy.number);
-            let lifetimes = adaptive.lifetimes(key, configured, Tick(ticks(now)));
+            let lifetimes = adaptive.lifetimes(key, configured, Tick::at(now));
             let Some((ttl, max)) = lifetimes.filter(|_| own_ttl.is_none()) else {
                 return (initial, initial);
             };
@@ -607,7 +607,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         if idle == 0 {
             return (initial, expires_max);
         }
-        let idle = Tick(after(Duration::ZERO).0.saturating_add(idle).min(u32::MAX - 1));
+        let idle = Tick(after(0).0.saturating_add(idle).min(u32::MAX - 1));
         (idle.min(expires_max), expires_max)
     }
 
