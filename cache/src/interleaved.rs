@@ -73,6 +73,8 @@ impl Guard {
 
     /// Does nothing, like [`collect`](Self::collect).
     pub const fn collect_if_due(&self) {}
+
+    pub(crate) const fn request_collection(&self) {}
 }
 
 impl Drop for Guard {

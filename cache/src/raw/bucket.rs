@@ -141,9 +141,9 @@ impl<V> Bucket<V> {
             let selected = (USUAL_SLOTS + 1..SLOTS).map(load).fold(load(USUAL_SLOTS), select);
             word = Some(selected).filter(|&it| is_match(it))?;
         }
-        let node = node_of(word)?;
-        // SAFETY: See `node`.
-        Some((word.addr() >> FINGERPRINT_BITS & SLOT_MASK, unsafe { NodeRef::new(node) }))
+        // SAFETY: The fingerprint of a hash is not zero, so the slot had a node. See also `node`.
+        let node = unsafe { NodeRef::new(node_of(word).unwrap_unchecked()) };
+        Some((word.addr() >> FINGERPRINT_BITS & SLOT_MASK, node))
     }
 
     /// Returns the slot's node if it has this fingerprint.

@@ -39,6 +39,9 @@ const SHIFT_MASK: usize = align_of::<Bucket<()>>() - 1;
 const SHARED_SHIFT: u32 = SHIFT_MASK as u32;
 /// How many buckets ahead a resize prefetches the nodes, whose hashes it needs.
 const LOOKAHEAD: usize = 8;
+/// Replacing an array of this size causes a collection, which costs far less than the resize.
+/// Otherwise, most shards would keep their previous array until the housekeeper's next run.
+const COLLECTED_BYTES_MIN: usize = 64 << 10;
 
 /// The bucket arrays of all shards.
 pub(crate) struct Table<V> {
@@ -224,6 +227,9 @@ impl<V: Send + Sync + 'static> Table<V> {
         drop(arrays);
         // This frees no node, because only `Arrays` does that.
         guard.defer_without_collecting(move || drop(replaced));
+        if size_of_val(old.all) >= COLLECTED_BYTES_MIN {
+            guard.request_collection();
+        }
         Some((self.buckets(shard, guard), overflow))
     }
 }

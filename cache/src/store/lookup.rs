@@ -334,10 +334,11 @@ fn keys_equal(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
         return false;
     }
-    let (Some(a_last), Some(b_last)) = (a.last_chunk(), b.last_chunk()) else {
+    let Some(last) = b.len().checked_sub(8) else {
         return a.iter().zip(b).all(|(a, b)| a == b);
     };
     let word = |bytes: &[u8; 8]| u64::from_ne_bytes(*bytes);
-    let mut words = a.as_chunks().0.iter().zip(b.as_chunks().0);
-    word(a_last) == word(b_last) && words.all(|(a, b)| word(a) == word(b))
+    // The last word is compared separately, and may overlap the others.
+    let mut others = a[..last + 7].as_chunks().0.iter().zip(b.as_chunks().0);
+    a[last..][..8] == b[last..][..8] && others.all(|(a, b)| word(a) == word(b))
 }

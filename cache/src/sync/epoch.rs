@@ -85,7 +85,7 @@ pub(super) struct Slot {
     acknowledged: AtomicU64,
     /// Number of guards that the thread holds. Accessed only by that thread.
     depth: AtomicU32,
-    /// Whether the thread has filled the deferred list and not collected yet. Accessed only by that
+    /// Whether the thread has requested a collection and not run it yet. Accessed only by that
     /// thread.
     is_collection_due: AtomicBool,
     /// The slot's index, which is unique among running threads.
@@ -273,11 +273,15 @@ impl Guard {
     /// so they call [`collect_if_due`](Self::collect_if_due) after unlocking.
     pub(crate) fn defer_without_collecting(&self, run: impl FnOnce() + Send + 'static) {
         if self.slot.collector.defer(Box::new(run)) {
-            self.slot.is_collection_due.store(true, Relaxed);
+            self.request_collection();
         }
     }
 
-    /// Runs a collection if work that this thread deferred has reached the threshold.
+    pub(crate) fn request_collection(&self) {
+        self.slot.is_collection_due.store(true, Relaxed);
+    }
+
+    /// Runs a collection if this thread has requested one, as it does at the threshold.
     #[inline]
     pub(crate) fn collect_if_due(&self) {
         if self.slot.is_collection_due.load(Relaxed) {

@@ -110,6 +110,21 @@ fn keys_and_tags_of_any_length_are_stored_exactly() {
 }
 
 #[test]
+fn colliding_keys_that_differ_in_one_byte_are_told_apart() {
+    let store = store(1_000);
+    for len in 1..=40 {
+        let (hash, key) = (hash_of(len as u64), vec![7; len]);
+        store.put(hash, &key, len);
+        assert_eq!(store.get(hash, &key), Some(len));
+        for index in 0..len {
+            let mut other = key.clone();
+            other[index] = 8;
+            assert_eq!(store.get(hash, &other), None, "byte {index} of {len}");
+        }
+    }
+}
+
+#[test]
 fn fill_is_rejected_after_any_kind_of_invalidation() {
     const HASH: KeyHash = KeyHash(1);
     let invalidations: [fn(&Store<u8>); 9] = [

@@ -13,6 +13,7 @@ use super::expiry::{self, ManualClock};
 use super::{StoreExt, hash_of, store};
 use crate::raw::IS_REFUSED;
 use crate::store::FREE_INTERVAL;
+use crate::sync::pin;
 use crate::{EntryMeta, Settings, Store, TimeSource};
 
 const DEFAULT_CAPACITY: usize = 1_000_000;
@@ -59,6 +60,16 @@ fn table_follows_the_entries_and_not_the_capacity() {
     assert_eq!((store.len(), store.table_bytes()), (0, full), "the cache may be filled again");
     time.advance(Duration::from_secs(10), &store);
     assert_eq!(store.table_bytes(), empty);
+}
+
+#[test]
+fn large_arrays_are_freed_without_waiting_for_the_housekeeper() {
+    let (_time, store) = store_with_clock(10 * DEFAULT_CAPACITY);
+    let garbage = Arc::new(());
+    let deferred = Arc::clone(&garbage);
+    pin().defer(move || drop(deferred));
+    put_all(&store, 0..30_000);
+    assert_eq!(Arc::strong_count(&garbage), 1, "earlier garbage is still waiting");
 }
 
 #[test]
