@@ -16,5 +16,5 @@ source scripts/lib/instructions.sh
 
 # `--examples` makes Cargo apply the features of test builds.
 cargo build --quiet --locked -p weft-features -p weft-bench-miss --bins --examples
-count_instructions "${1-}" 'Instructions of a miss that loads and evicts' 9490 \
+count_instructions "${1-}" 'Instructions of a miss that loads and evicts' 8920 \
   weft_bench_miss::load_counted target/debug/weft-bench-miss
