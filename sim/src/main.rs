@@ -134,6 +134,13 @@ enum Command {
         #[arg(long, default_value_t = 10_000, value_name = "N")]
         records: u32,
     },
+    /// Load new keys into a full cache for profiling, like the program of scripts/miss-cost.sh
+    #[command(hide = true)]
+    Miss {
+        /// Number of keys to load
+        #[arg(long, default_value_t = 10_000, value_name = "N")]
+        misses: u32,
+    },
 }
 
 fn plant(text: &str) -> Result<Plant, String> {
@@ -221,6 +228,9 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
                 pair.receive();
             }
             return Ok(ExitCode::SUCCESS);
+        }
+        Some(Command::Miss { misses }) => {
+            return weft_bench_miss::run(*misses).map(|()| ExitCode::SUCCESS);
         }
         None => {}
     }

@@ -15,8 +15,9 @@ const SEEDS: u64 = 32;
 const REGION_SEEDS: u64 = 1_000;
 /// Number of seeds within which each of [`STRONG_BUGS`] must be detected.
 const STRONG_SEEDS: u64 = 200;
-/// Number of seeds for `replaces-lapsed`, which needs a snapshot, a partition and a fast clock.
-const LAPSED_SEEDS: u64 = 200;
+/// Number of seeds for `replaces-lapsed`, which needs a snapshot, a partition and a fast clock, and
+/// for `adopted-confirmed`, which needs a peer that joins during a wait for acknowledgements.
+const RARE_SEEDS: u64 = 200;
 /// The bugs of strong mode that random runs expose. Scripted tests detect these and all others.
 const STRONG_BUGS: [Bug; 8] = [
     Bug::UnconfirmedReads,
@@ -35,24 +36,24 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("horizon-optimistic", 5),
     ("addresses-kept", 5),
     ("marks-confirmed", 7),
-    ("adopted-confirmed", 10),
+    ("adopted-confirmed", 93),
     ("expiry-off", 8),
     ("saved-is-trusted", 7),
-    ("seen-not-shown", 5),
+    ("seen-not-shown", 12),
     ("seen-united", 5),
-    ("position-early", 21),
+    ("position-early", 12),
     ("missing-ignored", 11),
-    ("hasty", 258),
+    ("hasty", 290),
     ("transit-refused", 85),
     ("ignores-receipts", 5),
     ("counts-overwrites", 10),
     ("counts-overwrites (regions)", 19),
     ("shares-deadline (regions)", 21),
     ("replaces-lapsed", 126),
-    ("unconfirmed-reads", 16),
+    ("unconfirmed-reads", 7),
     ("early-acknowledgement", 14),
-    ("no-deduplication", 11),
-    ("late-lock-deadline", 20),
+    ("no-deduplication", 17),
+    ("late-lock-deadline", 84),
 ];
 
 pub(crate) fn run() -> anyhow::Result<ExitCode> {
@@ -67,7 +68,8 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         })
     };
     for bug in Plant::ALL.into_iter().filter(|bug| !bug.is_scripted()) {
-        search(bug.name(), SEEDS, &|seed| campaign::play(seed, Some(bug)).findings.is_empty())?;
+        let count = if bug == Plant::AdoptedConfirmed { RARE_SEEDS } else { SEEDS };
+        search(bug.name(), count, &|seed| campaign::play(seed, Some(bug)).findings.is_empty())?;
     }
     // Random runs expose two bugs too rarely, so the tests in `src/sim/regions` script them.
     let is_scripted = |bug: &regions::Planted| bug.unasked || bug.fresh_early;
@@ -82,7 +84,7 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         })?;
     }
     for &(name, bug) in restarts::BUGS {
-        let count = if bug == restarts::RestartBug::ReplacesLapsed { LAPSED_SEEDS } else { SEEDS };
+        let count = if bug == restarts::RestartBug::ReplacesLapsed { RARE_SEEDS } else { SEEDS };
         search(name, count, &|seed| restarts::play(seed, Some(bug)).is_empty())?;
     }
     for &(name, bug) in application::BUGS {
