@@ -103,7 +103,7 @@ fn json_field_names_are_stable() {
     assert_eq!(object["default_memory"]["weft"], footprint);
     let own_costs = json!({
         "cache_us": 50.0, "tag_us": 3.0, "prefix_us": 4.0, "million_us": [5.0, 5.0, 5.0],
-        "write_p99_us": 1_200.0,
+        "write_p99_us": 1_200.0, "growth_pause_us": 9_000.0,
     });
     assert_eq!(object["own_costs"], own_costs);
     assert_eq!(object["hit_ratio"]["OLTP@1%"]["optimum"], 0.6);
