@@ -9,10 +9,9 @@ source scripts/lib/build.sh
 
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-# Online, Cargo would update the registry index again for each package.
-cargo fetch --locked --quiet
+# Not offline: a package's lock file needs the index entry of a crate that the workspace patches.
 # The staleness benchmark depends on the test support, which has no package.
-cargo package --workspace --exclude weft-bench-staleness --frozen --allow-dirty --no-verify --quiet \
+cargo package --workspace --exclude weft-bench-staleness --locked --allow-dirty --no-verify --quiet \
   --target-dir "$scratch/target"
 
 mkdir "$scratch/crates" "$scratch/tests"
