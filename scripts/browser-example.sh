@@ -3,7 +3,7 @@
 #
 #   scripts/browser-example.sh [PORT]   serves the page on PORT and the next two (default: 8081)
 #
-# Needs Rust and Node.js 20.19 or newer. Set WEFT to the path of a `weft` binary to skip its build.
+# Needs Rust and Node.js 26 or newer. Set WEFT to the path of a `weft` binary to skip its build.
 set -euo pipefail
 
 die() { echo "scripts/browser-example.sh: $*" >&2; exit 2; }
@@ -15,7 +15,7 @@ esac
 [[ ${WEFT:-/} == /* ]] || WEFT=$PWD/$WEFT
 cd "$(dirname "$0")/.."
 export PATH="$PWD/target/tools/node/bin:$PATH"
-command -v npm > /dev/null || die "npm is missing; install Node.js 20.19 or newer"
+command -v npm > /dev/null || die "npm is missing; install Node.js 26 or newer"
 
 if [ -z "${WEFT:-}" ]; then
   command -v cargo > /dev/null || die "cargo is missing; install Rust from https://rustup.rs"

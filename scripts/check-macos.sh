@@ -5,7 +5,7 @@
 #   scripts/check-macos.sh            the library and the agent
 #   scripts/check-macos.sh --tests    their tests; all arguments go to `cargo check`
 #
-# Exit codes: 0 the check passed, 2 the toolchain cannot be installed, 101 the check failed.
+# Exit codes: 0 the check passed, 2 the target cannot be installed, 101 the check failed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

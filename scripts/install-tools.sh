@@ -174,7 +174,7 @@ for tool in "$@"; do
     weed) from_conda weed seaweedfs=4.18 ;; # the S3 server of the tests
     # The pinned Redis clients and test tools need newer interpreters than some distributions have.
     node)
-      printf 'v20.19\n%s\n' "$(node --version)" | sort --version-sort --check=quiet || conda node nodejs=20
+      printf 'v26\n%s\n' "$(node --version)" | sort --version-sort --check=quiet || conda node nodejs=26
       ;;
     python3)
       python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || die "install Python 3.11 or newer"

@@ -72,7 +72,7 @@
 //! - `json`: the `Json` codec, for replicated values of any `serde` type.
 //! - `postcard`: the compact `Postcard` codec, for the same.
 //! - `regions`: gateways that forward records between meshes in different regions.
-//! - `strong`: linearizable values, transactions, locks and elections. Needs Rust 1.90.
+//! - `strong`: linearizable values, transactions, locks and elections.
 //! - `opentelemetry`: spans for loads and writes, continued on each peer that applies a record.
 //! - `serde`: implements `Serialize` for status and statistics types.
 //! - `uuid`: lets [`key`] take a `Uuid`.

@@ -17,7 +17,6 @@ jobs:
       matrix:
         command:
           - cargo demo
-          - scripts/check-oldest-rust.sh
           - scripts/fuzz.sh 60
           - scripts/sanitize.sh
           - scripts/test-python.sh --full
@@ -36,7 +35,7 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
-      - run: rustup toolchain install 1.95.0 --profile minimal --component llvm-tools && rustup default 1.95.0
+      - run: rustup toolchain install 1.100.1 --profile minimal --component llvm-tools && rustup default 1.100.1
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -20,7 +20,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The check creates namespaces.
       options: --privileged --init
     steps:
@@ -48,7 +48,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
-      - run: rustup toolchain install 1.95.0 --profile minimal && rustup default 1.95.0
+      - run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
       - run: scripts/release.sh ${{ matrix.target }}
       - name: Run the demo from the archive
         run: |

@@ -42,9 +42,8 @@
 //!
 //! - `cli` (default): the `weft` binary and the `cli`, `hostile` and `journal` modules. A service
 //!   that needs only [`admin`] or [`events`] should set `default-features = false`.
-//! - `brokers` (default): Redis, NATS and Kafka as transports, and sinks. Needs Rust 1.89.
-//! - `strong` (default): the voter settings, the `/v1/strong` routes and their commands. Needs Rust
-//!   1.90.
+//! - `brokers` (default): Redis, NATS and Kafka as transports, and sinks.
+//! - `strong` (default): the voter settings, the `/v1/strong` routes and their commands.
 
 #![deny(unsafe_code)]
 

@@ -2,7 +2,7 @@
 #
 #   docker build --file examples/containers/Dockerfile --target rust --tag shop-rust:1 .
 
-FROM rust:1.95-slim-bookworm AS toolchain
+FROM rust:1.100-slim-bookworm AS toolchain
 
 # Weft's Python package has a native module, so this stage needs both languages.
 FROM python:3.13-bookworm AS build

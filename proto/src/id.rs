@@ -94,19 +94,31 @@ macro_rules! name_type {
 
 name_type!(
     /// A peer's name, unique in its cluster and stable across restarts.
-    PeerName, "peer name", PEER_NAME_BYTES_MAX, false
+    PeerName,
+    "peer name",
+    PEER_NAME_BYTES_MAX,
+    false
 );
 name_type!(
     /// A cluster's name, which separates meshes that share a network.
-    ClusterName, "cluster name", CLUSTER_NAME_BYTES_MAX, false
+    ClusterName,
+    "cluster name",
+    CLUSTER_NAME_BYTES_MAX,
+    false
 );
 name_type!(
     /// The name of a cache, shared by all peers that use that cache.
-    Namespace, "namespace", NAMESPACE_BYTES_MAX, false
+    Namespace,
+    "namespace",
+    NAMESPACE_BYTES_MAX,
+    false
 );
 name_type!(
     /// The name of a region or zone. Empty if none is configured.
-    Label, "label", LABEL_BYTES_MAX, true
+    Label,
+    "label",
+    LABEL_BYTES_MAX,
+    true
 );
 
 impl Default for Label {

@@ -153,7 +153,7 @@ impl FromStr for Key {
             return Err(KeyError::BadText);
         }
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
-        for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
+        for (byte, pair) in bytes.iter_mut().zip(text.as_chunks::<2>().0) {
             let digit =
                 |index: usize| char::from(pair[index]).to_digit(16).ok_or(KeyError::BadText);
             *byte = u8::try_from(digit(0)? << 4 | digit(1)?).map_err(|_| KeyError::BadText)?;

@@ -16,7 +16,7 @@ const NONE: &str = "\\N";
 static UUID: OnceLock<Py<PyAny>> = OnceLock::new();
 
 /// UTF-8 text. Most keys fit without an allocation.
-type Text = SmallVec<[u8; 128]>;
+type Text = SmallVec<u8, 128>;
 
 /// The arguments of one call.
 #[derive(Clone, Copy)]
@@ -211,7 +211,7 @@ impl Field {
 #[inline]
 fn append(text: &str, out: &mut Text) {
     if !text.is_empty() {
-        out.extend_from_slice(text.as_bytes());
+        out.extend_from_slice_copy(text.as_bytes());
     }
 }
 

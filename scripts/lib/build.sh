@@ -27,7 +27,7 @@ server_libraries=(--package=weft-{broker,resp,store})
 
 # Selects the compiler of the suites, on whose version lints and the instruction limit depend.
 use_pinned_toolchain() {
-  local toolchain=1.95.0
+  local toolchain=1.100.1
   [[ $(rustc --version) != "rustc $toolchain "* ]] || return 0
   command -v rustup > /dev/null || { echo "$0: install Rust $toolchain, or rustup" >&2; exit 2; }
   rustup run "$toolchain" cargo clippy --version > /dev/null 2>&1 \

@@ -37,7 +37,7 @@ pub(super) fn check_group(keys: &[GroupKey]) -> Result<(), PublishError> {
     if len > GROUP_BYTES_MAX {
         return Err(PublishError::GroupBytes { len, max: GROUP_BYTES_MAX });
     }
-    let mut hashes: SmallVec<[u64; 16]> = keys.iter().map(|(hash, _)| hash.0).collect();
+    let mut hashes: SmallVec<u64, 16> = keys.iter().map(|(hash, _)| hash.0).collect();
     hashes.sort_unstable();
     if hashes.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(PublishError::KeyTwice);
@@ -173,7 +173,7 @@ pub struct GroupWrite<V: Clone + Send + Sync + 'static>(OpenWrite<V, Group>);
 
 struct Group {
     keys: Vec<GroupKey>,
-    listed: SmallVec<[Listed; 16]>,
+    listed: SmallVec<Listed, 16>,
 }
 
 impl Group {

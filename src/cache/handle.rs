@@ -584,7 +584,7 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
 
     fn add_handle(&self) -> bool {
         let increment = |handles| (handles > 0).then_some(handles + 1);
-        self.handles.fetch_update(Relaxed, Relaxed, increment).is_ok()
+        self.handles.try_update(Relaxed, Relaxed, increment).is_ok()
     }
 
     fn drop_handle(&self) {

@@ -77,7 +77,7 @@ pub fn key(value: impl ToKey) -> KeyText {
 
 /// The text of a cache key. Returned by [`key`].
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct KeyText(SmallVec<[u8; INLINE_BYTES_MAX]>);
+pub struct KeyText(SmallVec<u8, INLINE_BYTES_MAX>);
 
 /// The types that [`key`] accepts: integers, `bool`, strings, UUIDs, `()`, types that implement
 /// [`KeyParts`], options and tuples of two to eight of these, and references to them.
@@ -144,7 +144,7 @@ impl KeyText {
         if self.0.len() + text.len() > INLINE_BYTES_MAX && !self.0.spilled() {
             self.take_spare();
         }
-        self.0.extend_from_slice(text.as_bytes());
+        self.0.extend_from_slice_copy(text.as_bytes());
     }
 
     #[cold]

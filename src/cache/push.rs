@@ -118,7 +118,7 @@ impl<V> PushState<V> {
     /// Reserves `bytes` in the decode backlog. Returns `false` if the backlog is full.
     fn try_reserve(&self, bytes: usize) -> bool {
         let add = |backlog| (backlog <= BACKLOG_BYTES_MAX).then_some(backlog + bytes);
-        self.backlog_bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.backlog_bytes.try_update(Relaxed, Relaxed, add).is_ok()
     }
 }
 

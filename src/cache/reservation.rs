@@ -13,7 +13,7 @@ use crate::publish::EntryOptions;
 use crate::types::check_key;
 
 /// A key that needs no allocation if it is as short as most.
-pub(super) type InlineKey = SmallVec<[u8; 40]>;
+pub(super) type InlineKey = SmallVec<u8, 40>;
 
 /// A permit to cache a value that you read from the source yourself.
 ///
@@ -61,7 +61,7 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
         // The key is copied last, so that a CPU cache miss on it overlaps with the prefetches.
         Self {
             shared,
-            key: InlineKey::from_slice(key),
+            key: InlineKey::from(key),
             hash,
             ticket,
             kept_tags,

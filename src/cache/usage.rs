@@ -92,7 +92,7 @@ impl UsageTable {
     fn update(&self, hash: KeyHash, change: impl Fn(Usage) -> Option<Usage>) {
         let change = |word| change(Usage::unpack(word)).map(Usage::pack);
         // An error only means that `change` left the slot as it was.
-        let _ = self.slot(hash).fetch_update(Relaxed, Relaxed, change);
+        let _ = self.slot(hash).try_update(Relaxed, Relaxed, change);
     }
 
     fn slot(&self, hash: KeyHash) -> &AtomicU64 {

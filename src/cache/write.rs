@@ -126,7 +126,7 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginWrite<'_, V
         shared.store.prefetch_write(hash);
         let kept_tags = shared.store.tags_to_keep(hash, key);
         let listed = shared.open_writes.add(hash, slot.is_none());
-        let keys = OneKey { key: InlineKey::from_slice(key), hash, listed, cascade: false };
+        let keys = OneKey { key: InlineKey::from(key), hash, listed, cascade: false };
         Ok(Write(begin.open(keys, slot, ticket, kept_tags)))
     }
 

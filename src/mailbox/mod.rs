@@ -184,7 +184,7 @@ impl Mailbox {
     /// if [`ACKS_MAX`] callers are waiting already.
     pub(super) fn reserve_ack_slot(&self) -> Option<AckSlot> {
         let increment = |acks| (acks < ACKS_MAX).then_some(acks + 1);
-        self.acks.waiting.fetch_update(Relaxed, Relaxed, increment).ok()?;
+        self.acks.waiting.try_update(Relaxed, Relaxed, increment).ok()?;
         Some(AckSlot(Arc::clone(&self.acks)))
     }
 

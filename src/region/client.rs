@@ -58,7 +58,7 @@ pub(super) enum GatewayRequest<'a> {
 /// Fuzz target: arbitrary bytes either fail to decode or yield a request that round-trips.
 pub(crate) fn fuzz_gateway_request(bytes: &[u8]) {
     if let Ok(request) = postcard::from_bytes::<GatewayRequest<'_>>(bytes) {
-        let encoded = postcard::to_allocvec(&request).expect("decoded request should encode");
+        let encoded = postcard::to_vec(&request).expect("decoded request should encode");
         assert_eq!(
             postcard::from_bytes::<GatewayRequest<'_>>(&encoded),
             Ok(request),
@@ -161,7 +161,7 @@ async fn call_peer<A: for<'a> Deserialize<'a>>(
     to: PeerId,
     request: &GatewayRequest<'_>,
 ) -> Option<A> {
-    let bytes = postcard::to_allocvec(request).ok()?;
+    let bytes = postcard::to_vec(request).ok()?;
     postcard::from_bytes(&call(mesh.parts().0.mailbox(), to, NAMESPACE, bytes).await?).ok()?
 }
 

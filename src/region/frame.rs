@@ -139,7 +139,7 @@ impl Frames {
         frame: &Frame<'_>,
         trailer: &impl Serialize,
     ) -> io::Result<()> {
-        let bytes = postcard::to_allocvec(&(frame, trailer)).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(&(frame, trailer)).map_err(io::Error::other)?;
         codec().encode(Bytes::from(bytes), &mut self.0)
     }
 }
@@ -147,7 +147,7 @@ impl Frames {
 /// Fuzz target: arbitrary bytes either fail to decode or yield a frame that round-trips.
 pub(crate) fn fuzz_frame(bytes: &[u8]) {
     if let Ok(frame) = postcard::from_bytes::<Frame<'_>>(bytes) {
-        let encoded = postcard::to_allocvec(&frame).expect("decoded frame should encode");
+        let encoded = postcard::to_vec(&frame).expect("decoded frame should encode");
         assert_eq!(
             postcard::from_bytes::<Frame<'_>>(&encoded),
             Ok(frame),

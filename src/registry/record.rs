@@ -59,7 +59,7 @@ impl<'a> Record<'a> {
     pub(crate) fn with_queued(record: &Outgoing, visit: impl FnOnce(Record<'_>)) {
         let Outgoing { kind, hash, text, note, others, .. } = record;
         let others = others.iter().map(|(hash, _)| hash.0);
-        let hashes = SmallVec::<[u64; 1]>::from_iter(std::iter::once(hash.0).chain(others));
+        let hashes = SmallVec::<u64, 1>::from_iter(std::iter::once(hash.0).chain(others));
         let (text, note) = (text.as_deref().unwrap_or_default(), note.as_deref());
         visit(Record { kind: *kind, text, note, hashes: &hashes, is_group: hashes.len() > 1 });
     }

@@ -29,7 +29,7 @@ pub(super) const PREFETCHED_KEY_BYTES: usize = 32;
 pub(super) type EntryData = ThinArc<EntryHeader, u8>;
 
 /// The entries with one hash, sorted by key and share ID.
-pub(super) type Bucket = SmallVec<[Entry; 2]>;
+pub(super) type Bucket = SmallVec<Entry, 2>;
 
 /// Orders the writes to a key. The greatest stamp wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -143,11 +143,11 @@ impl Entry {
             return Self { hash, deadline, data };
         }
         // Small entries are assembled on the stack, which saves an allocation.
-        let mut bytes = SmallVec::<[u8; 1024]>::with_capacity(len);
+        let mut bytes = SmallVec::<u8, 1024>::with_capacity(len);
         for part in parts {
-            bytes.extend_from_slice(part);
+            bytes.extend_from_slice_copy(part);
         }
-        bytes.extend_from_slice(&[0; SIZE_STEP][..padding.into()]);
+        bytes.extend_from_slice_copy(&[0; SIZE_STEP][..padding.into()]);
         Self { hash, deadline, data: ThinArc::from_header_and_slice(header, &bytes) }
     }
 

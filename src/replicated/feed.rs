@@ -40,10 +40,10 @@ impl Entry {
     /// Returns `None` if the key or the tags exceed 65,535 bytes.
     #[must_use]
     pub fn new(key: &[u8], value: &[u8], tags: &[&[u8]]) -> Option<Self> {
-        let mut encoded = SmallVec::<[u8; 32]>::new();
+        let mut encoded = SmallVec::<u8, 32>::new();
         for tag in tags {
-            encoded.extend_from_slice(&u16::try_from(tag.len()).ok()?.to_le_bytes());
-            encoded.extend_from_slice(tag);
+            encoded.extend_from_slice_copy(&u16::try_from(tag.len()).ok()?.to_le_bytes());
+            encoded.extend_from_slice_copy(tag);
         }
         u16::try_from(key.len().max(encoded.len())).ok()?;
         let stamp = Stamp { version: 0, origin: Origin { peer: PeerId(0), boot: Boot(0) } };

@@ -364,7 +364,7 @@ const _: () = assert!(REMOVED_RANGES_MAX * RecordRanges::RANGE_BYTES < u16::MAX 
 #[must_use = "nothing is written until the write is awaited"]
 pub struct ReplicatedWrite<'a> {
     replica: &'a LocalReplica,
-    key: SmallVec<[u8; 32]>,
+    key: SmallVec<u8, 32>,
     ttl: Option<Duration>,
     /// Whether `ttl` is what remains of the current value's time to live.
     keeps_deadline: bool,
@@ -381,7 +381,7 @@ impl<'a> ReplicatedWrite<'a> {
         key: &[u8],
         operation: Result<Operation<'a>, ReplicatedError>,
     ) -> Self {
-        let (key, acks) = (SmallVec::from_slice(key), (0, ACK_TIMEOUT_DEFAULT));
+        let (key, acks) = (SmallVec::from(key), (0, ACK_TIMEOUT_DEFAULT));
         let (ttl, keeps_deadline) = (None, false);
         Self { replica, key, ttl, keeps_deadline, tags: Vec::new(), acks, operation, expects: None }
     }

@@ -138,7 +138,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Postcard {
     }
 
     fn encode(&self, value: &V) -> Result<Vec<u8>, CodecError> {
-        Ok(postcard::to_allocvec(value)?)
+        Ok(postcard::to_vec(value)?)
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<V, CodecError> {

@@ -56,7 +56,6 @@ mod cache;
 mod client;
 mod deadline;
 #[cfg(feature = "file")]
-#[clippy::msrv = "1.94"]
 mod file;
 #[cfg(any(feature = "postgres", feature = "redis", feature = "source-only"))]
 mod follow;

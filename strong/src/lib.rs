@@ -56,5 +56,5 @@ pub use crate::txn::{Compare, Expiry, Key, Op, OpResult, Txn, TxnResult, Value};
 
 /// Encodes a message, an entry or a row.
 fn encode(value: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("invariant: all sequences have a known length")
+    postcard::to_vec(value).expect("invariant: all sequences have a known length")
 }

@@ -1,7 +1,5 @@
 //! Tests of `Mesh` through the public API, most of them in virtual time.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
-
 mod acks;
 mod api;
 mod delivery;

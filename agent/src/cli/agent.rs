@@ -204,7 +204,7 @@ async fn reload_on_hangup(mut hangups: Signal, control: &AgentControl) -> Infall
 /// typo, the intended region receives no writes.
 async fn check_scopes(config: &AgentConfig, mesh: &Mesh) -> Infallible {
     if config.scopes.value.is_empty() {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
     loop {
         tokio::time::sleep(SCOPE_CHECK_INTERVAL).await;

@@ -15,7 +15,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Keeps the finding `key_not_saved` for as long as the configuration lacks the key in use.
 pub(super) async fn run(config: &AgentConfig, mesh: &Mesh) -> Infallible {
     let Some(first) = mesh.status().keys.first().copied() else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     };
     let current = Arc::new(Mutex::new(None));
     let reported = Arc::clone(&current);

@@ -173,7 +173,6 @@ enum Command {
 ///
 /// Errors are printed to stderr. Do not call this inside a tokio runtime: `weft agent` and
 /// `weft demo` start their own.
-#[must_use]
 pub fn main() -> ExitCode {
     let matches = help::grouped(Cli::command()).try_get_matches();
     let cli = match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
+use std::num::NonZeroU16;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -38,7 +39,7 @@ impl Pty {
         unsafe { command.pre_exec(move || Ok(setsid().and_then(|_| ioctl_tiocsctty(&slave))?)) };
         let child = command.spawn().expect("run the binary");
 
-        let parser = Arc::new(Mutex::new(Parser::new(24, 80, 0)));
+        let parser = Arc::new(Mutex::new(Parser::new(extent(24), extent(80), 0)));
         let (mut output, shared) = (master.try_clone().expect("duplicate"), Arc::clone(&parser));
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];
@@ -54,7 +55,8 @@ impl Pty {
     }
 
     pub(crate) fn resize(&self, columns: u16, rows: u16) {
-        self.parser.lock().expect("lock is not poisoned").screen_mut().set_size(rows, columns);
+        let (height, width) = (extent(rows), extent(columns));
+        self.parser.lock().expect("lock is not poisoned").screen_mut().set_size(height, width);
         set_size(&self.master, columns, rows);
     }
 
@@ -70,7 +72,7 @@ impl Pty {
             let screen = self.screen();
             let collapse =
                 |row: String| row.split_whitespace().collect::<Vec<_>>().join(" ") + "\n";
-            let text: String = screen.rows(0, screen.size().1).map(collapse).collect();
+            let text: String = screen.rows(0, screen.size().1.get()).map(collapse).collect();
             if condition(&text) {
                 return screen;
             }
@@ -124,6 +126,10 @@ fn open() -> (File, OwnedFd) {
         OwnedFd::from_raw_fd(slave)
     };
     (master, slave)
+}
+
+fn extent(cells: u16) -> NonZeroU16 {
+    NonZeroU16::new(cells).expect("a terminal is not empty")
 }
 
 fn set_size(master: &File, columns: u16, rows: u16) {

@@ -76,10 +76,7 @@ fn load(path: &Path, accesses_max: usize) -> anyhow::Result<Vec<u32>> {
         "the trace length is not a multiple of 4 bytes"
     );
     ensure!(!bytes.is_empty(), "the trace is empty");
-    let number = |chunk: &[u8]| {
-        u32::from_le_bytes(chunk.try_into().expect("invariant: chunks have 4 bytes"))
-    };
-    Ok(bytes.chunks_exact(ACCESS_BYTES).map(number).collect())
+    Ok(bytes.as_chunks::<ACCESS_BYTES>().0.iter().copied().map(u32::from_le_bytes).collect())
 }
 
 #[cfg(test)]

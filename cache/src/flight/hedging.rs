@@ -89,7 +89,7 @@ impl Hedging {
         }
         if is_slow || load.is_hedge() {
             let mut budget = self.budget();
-            let proof = budget.proof.max(Some(load).filter(|_| !is_slow));
+            let proof = budget.proof.max((!is_slow).then_some(load));
             *budget = Budget { proof, ..Budget::default() };
         }
     }

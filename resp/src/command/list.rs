@@ -106,7 +106,7 @@ fn take(keys: &mut Keyspace, key: &[u8], end: End, count: usize) -> Result<Optio
     Ok(Some(items))
 }
 
-type Items = smallvec::SmallVec<[Box<[u8]>; 1]>;
+type Items = smallvec::SmallVec<Box<[u8]>, 1>;
 
 /// The arguments of `LMPOP` and `BLMPOP`, from `numkeys` on.
 struct MultiPop<'a> {

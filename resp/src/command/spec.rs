@@ -12,7 +12,7 @@ use crate::protocol::parse_i64;
 pub(crate) type Handler = fn(&mut Context<'_>, &[&[u8]]) -> Result<(), Error>;
 
 /// The positions of the arguments that are keys.
-pub(crate) type KeyPositions = SmallVec<[usize; 4]>;
+pub(crate) type KeyPositions = SmallVec<usize, 4>;
 /// The name, arity and syntax of each subcommand other than `HELP`.
 pub(crate) type Subcommands = &'static [(&'static str, i32, &'static str)];
 type KeyFinder = fn(&[&[u8]]) -> KeyPositions;

@@ -16,7 +16,7 @@ pub(super) struct Output {
     /// An upper bound on the unsent bytes that are not replies to commands.
     pub(super) pushed: usize,
     /// Batch numbers in rising order, each with the offset from which output waits for that batch.
-    holds: SmallVec<[(u64, usize); 2]>,
+    holds: SmallVec<(u64, usize), 2>,
 }
 
 impl Output {

@@ -33,7 +33,7 @@ fn eval(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> 
 fn eval_sha(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
     let (name, source) = engine.resolve_sha(args).ok_or(Engine::NO_SCRIPT)?;
     let by_digest = Commands::one(&args[..2]);
-    let mut args = Args::from_slice(args);
+    let mut args = Args::from(args);
     (args[0], args[1]) = (name.as_bytes(), &source);
     run(engine, id, &args, Some(by_digest))
 }

@@ -141,7 +141,7 @@ impl Engine {
         if name.starts_with("evalsha") && source.is_none() && self.scripts.has_evicted() {
             return Err(Self::NO_SCRIPT);
         }
-        let mut args = Args::from_slice(args);
+        let mut args = Args::from(args);
         if let Some((name, source)) = &source {
             (args[0], args[1]) = (name.as_bytes(), source);
         }

@@ -69,7 +69,7 @@ pub(super) struct Body {
     pub(super) contents: Contents,
     /// The keys whose headers refer to it. There are several while a rename has partly arrived, or
     /// if two leaders have renamed it.
-    pub(super) owners: SmallVec<[Box<[u8]>; 1]>,
+    pub(super) owners: SmallVec<Box<[u8]>, 1>,
     /// The time from which it counts as garbage, once it has been found [unused](Self::is_unused).
     pub(super) orphaned_at: Option<u64>,
     /// Whether it was already in the replica when the index was built.

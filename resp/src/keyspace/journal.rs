@@ -32,7 +32,7 @@ pub(super) struct Journal {
 /// The latest write that another can [supersede](Journal::supersede).
 pub(super) struct LastElement {
     db: usize,
-    key: SmallVec<[u8; 64]>,
+    key: SmallVec<u8, 64>,
     start: BatchMark,
     end: usize,
 }
@@ -142,7 +142,7 @@ impl Journal {
         if let Some(start) = self.superseded(db, key) {
             self.batch.truncate(start);
         }
-        let (start, key) = (self.batch.mark(), SmallVec::from_slice(key));
+        let (start, key) = (self.batch.mark(), SmallVec::from(key));
         write(self);
         self.last_element = Some(LastElement { db, key, start, end: self.batch.bytes() });
     }

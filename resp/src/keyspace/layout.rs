@@ -130,7 +130,7 @@ impl Metadata {
         if self == Self::PLAIN {
             return write(&[]);
         }
-        let mut tag = SmallVec::<[u8; 16]>::from_slice(TAG_PREFIX);
+        let mut tag = SmallVec::<u8, 16>::from(TAG_PREFIX);
         let is_latest = matches!(self.kind, Kind::Stream | Kind::LargeString);
         tag.push(if is_latest { 3 } else { 1 + u8::from(self.is_packed) });
         tag.push(self.kind as u8 | if self.is_element { ELEMENT } else { 0 });
@@ -145,13 +145,13 @@ pub(super) fn header_value(id: u64, base: &[u8]) -> Vec<u8> {
 
 /// Returns the key of an element's entry. A long name is replaced by its SHA-256 digest, and the ID
 /// then by its complement, so that no short name has the same key.
-pub(super) fn element_key(id: u64, name: &[u8]) -> SmallVec<[u8; 64]> {
+pub(super) fn element_key(id: u64, name: &[u8]) -> SmallVec<u8, 64> {
     if name.len() > MEMBER_BYTES_MAX {
         return element_key(!id, &Sha256::digest(name));
     }
-    let mut key = SmallVec::from_slice(ELEMENT_PREFIX);
-    key.extend_from_slice(&id.to_be_bytes());
-    key.extend_from_slice(name);
+    let mut key = SmallVec::from(ELEMENT_PREFIX);
+    key.extend_from_slice_copy(&id.to_be_bytes());
+    key.extend_from_slice_copy(name);
     key
 }
 

@@ -395,7 +395,7 @@ impl Keyspace {
     pub(crate) fn warm(&self, db: usize, list: impl FnOnce(&mut dyn FnMut(&[u8], bool))) {
         let table = &self.databases[db].table;
         if table.is_large() {
-            let mut locations = SmallVec::<[_; WARMED_MAX]>::new();
+            let mut locations = SmallVec::<_, WARMED_MAX>::new();
             list(&mut |key, is_read| locations.push((table.locate(key), is_read)));
             table.warm(&locations);
         }

@@ -23,8 +23,8 @@ const TAG_PREFIX: &[u8] = b"\0w";
 const VERSION: u8 = 1;
 
 /// Returns the tag for an entry whose writer saw this base.
-pub(super) fn tag(base: &[u8], name: &[u8]) -> SmallVec<[u8; 8]> {
-    let mut tag = SmallVec::from_slice(TAG_PREFIX);
+pub(super) fn tag(base: &[u8], name: &[u8]) -> SmallVec<u8, 8> {
+    let mut tag = SmallVec::from(TAG_PREFIX);
     tag.push(VERSION);
     let digest = packed::find(base, name).map(|value| rapidhash::v3::rapidhash_v3(value) as u32);
     tag.extend(digest.into_iter().flat_map(u32::to_be_bytes));

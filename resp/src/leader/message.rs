@@ -128,11 +128,11 @@ pub(crate) type SubscriberCount = (usize, Vec<u8>, u32);
 
 impl Message {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let bytes = postcard::to_allocvec(&(VERSION, self)).and_then(|bytes| match self {
+        let bytes = postcard::to_vec(&(VERSION, self)).and_then(|mut bytes| match self {
             Self::Response { outcome: Some(Outcome { details, .. }), .. }
                 if *details != Details::default() =>
             {
-                postcard::to_extend(details, bytes)
+                postcard::to_extend(details, &mut bytes).map(|()| bytes)
             }
             _ => Ok(bytes),
         });

@@ -9,7 +9,7 @@ use super::error::ProtocolError;
 
 /// Splits a line into arguments. Unquoting never lengthens a word, so it is done in place.
 pub(super) fn split(line: &mut [u8]) -> Result<Args<'_>, ProtocolError> {
-    let mut words = SmallVec::<[Range<usize>; 8]>::new();
+    let mut words = SmallVec::<Range<usize>, 8>::new();
     let mut at = 0;
     while let Some(&byte) = line.get(at) {
         if is_space(byte) {

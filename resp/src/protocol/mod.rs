@@ -17,4 +17,4 @@ pub(crate) use parser::Parser;
 pub(crate) use reply::{Protocol, Reply};
 
 /// The arguments of a request, starting with the command name, borrowed from the read buffer.
-pub(crate) type Args<'a> = smallvec::SmallVec<[&'a [u8]; 8]>;
+pub(crate) type Args<'a> = smallvec::SmallVec<&'a [u8], 8>;

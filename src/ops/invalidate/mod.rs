@@ -89,11 +89,11 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
 
     #[inline]
     pub(crate) fn key(target: Target<'a>, key: K) -> Self {
-        Self::new(target, Selector::Key(Text::from_slice(key.as_ref())))
+        Self::new(target, Selector::Key(Text::from(key.as_ref())))
     }
 
     pub(crate) fn keys(target: Target<'a>, keys: Vec<K>) -> Self {
-        let keys = keys.iter().map(|key| Text::from_slice(key.as_ref())).collect();
+        let keys = keys.iter().map(|key| Text::from(key.as_ref())).collect();
         Self::new(target, Selector::Keys(0, keys))
     }
 
@@ -111,7 +111,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
 
     /// Creates an invalidation of the entries that `text` names, as interpreted by `kind`.
     pub(crate) fn broad(target: Target<'a>, kind: RecordKind, text: &K) -> Self {
-        Self::new(target, Selector::Broad(kind, Some(Text::from_slice(text.as_ref()))))
+        Self::new(target, Selector::Broad(kind, Some(Text::from(text.as_ref()))))
     }
 
     /// Attaches a reason of at most 128 bytes, which [watchers](crate::Mesh::watch) on every peer

@@ -24,7 +24,7 @@ use crate::trace::{self, Span};
 use crate::types::{PublishError, check_key, check_reason, check_tag};
 
 /// A key, tag, prefix or pattern. A UUID with a short prefix fits without allocating.
-pub(super) type Text = SmallVec<[u8; 48]>;
+pub(super) type Text = SmallVec<u8, 48>;
 
 /// How many keys ahead of its removal a key's memory is prefetched. Each needs two cache lines, and
 /// a core tracks about two dozen outstanding misses.

@@ -323,7 +323,7 @@ impl PublishQueue {
         }
         // SeqCst: as in `acquire`. The limit on `flushes` guarantees a free slot.
         let acquire = |permits| (permits & CLOSED == 0).then_some(permits + 1);
-        lane.permits.fetch_update(SeqCst, SeqCst, acquire).map_err(|_| Closed)?;
+        lane.permits.try_update(SeqCst, SeqCst, acquire).map_err(|_| Closed)?;
         flushes.insert(flush.namespace.clone());
         self.push(lane, flush);
         Ok(())
@@ -680,7 +680,7 @@ impl WriteSlot {
         // The cast widens.
         let writes = WRITE * self.reserved as u64;
         let finish = |permits| (permits & ENDED == 0).then(|| permits - writes);
-        if lane.permits.fetch_update(SeqCst, SeqCst, finish).is_err() {
+        if lane.permits.try_update(SeqCst, SeqCst, finish).is_err() {
             return false;
         }
         self.reserved = 0; // the permits pass to the record, as in `Slots::push`

@@ -31,7 +31,7 @@ const PENDING_MAX: usize = 4_096;
 
 fn respond(request: RpcRequest, response: Option<impl Serialize>) {
     // A response that cannot be encoded is sent empty, which counts as no result.
-    request.respond(postcard::to_allocvec(&response).unwrap_or_default());
+    request.respond(postcard::to_vec(&response).unwrap_or_default());
 }
 
 impl Inner {

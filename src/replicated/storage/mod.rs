@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use weft_cache::sync::drop_later;
 use weft_proto::rng::mix;
 
@@ -184,7 +184,7 @@ impl Storage {
         }
         // Waiting for a lock while holding others could deadlock with a writer.
         let lock = |hash| Some((hash, self.shards[shard_of(hash)].try_read().ok()?, (0, 0)));
-        let mut targets: SmallVec<[_; PREFETCH_GROUP]> = hashes.filter_map(lock).collect();
+        let mut targets: SmallVec<_, PREFETCH_GROUP> = hashes.filter_map(lock).collect();
         for (hash, shard, _) in &targets {
             shard.prefetch_firsts(*hash);
         }
@@ -311,7 +311,7 @@ impl Storage {
             }
             let fingerprint = self.track(&entry);
             self.keep(entry.hash, &[]);
-            shard.replace(entry.hash, position, smallvec![entry], fingerprint);
+            shard.replace(entry.hash, position, Bucket::from([entry]), fingerprint);
             return Ok(None);
         }
         self.edit_at(&mut shard, (entry.hash, position), |bucket| self.put_into(bucket, entry))
@@ -446,7 +446,7 @@ impl Storage {
             true
         };
         for (_, hash) in found {
-            self.edit(hash, |bucket| bucket.retain(&mut should_keep));
+            self.edit(hash, |bucket| bucket.retain_mut(&mut should_keep));
         }
         self.due.store(NEVER, SeqCst);
         let due = self.shard_dues.iter().fold(NEVER, |least, due| least.min(due.load(SeqCst)));

@@ -150,7 +150,7 @@ fn file_is_right_after_any_mix_of_checkpoints_and_snapshots() {
     let (mut sim, [a], [carts]) = replicated_mesh(["a"]);
     let (file, mut rng) = (NamedTempFile::new().unwrap(), Draw::new(1));
     set(&mut sim, a, &carts, "large", &"~".repeat(66_000));
-    let (mut current, mut open) = (BTreeSet::from([b'~']), None::<(Checkpoint, _)>);
+    let (mut current, mut open) = (BTreeSet::from(*b"~"), None::<(Checkpoint, _)>);
     for _ in 0..150 {
         let key = rng.below(10) as u8;
         let expected = match (rng.below(8), open.is_some()) {

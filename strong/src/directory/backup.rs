@@ -14,7 +14,6 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use postcard::ser_flavors::Size;
 use rapidhash::v3::{DEFAULT_RAPID_SECRETS, RapidStreamHasherV3, rapidhash_v3};
 
 use super::error::{Cause, DirectoryError};
@@ -66,7 +65,7 @@ impl BackupFile {
 
 impl From<Backup> for BackupFile {
     fn from(Backup { group, rows }: Backup) -> Self {
-        let body_len = postcard::serialize_with_flavor(&(&group, &rows), Size::default())
+        let body_len = postcard::serialized_size(&(&group, &rows))
             .expect("invariant: all sequences have a known length");
         let header = header(body_len);
         Self {

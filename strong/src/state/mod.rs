@@ -43,6 +43,10 @@ pub(crate) struct State {
     pub(crate) is_original: bool,
 }
 
+/// The error for a log entry that this release cannot apply.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct UnknownEntry;
+
 impl State {
     /// Returns the state with which every founder of a group begins.
     pub(crate) fn first(group: &Group) -> Meta {
@@ -200,13 +204,14 @@ impl State {
         entry: &LogEntry,
         now: Duration,
         bug: Option<Bug>,
-    ) -> Result<Option<Outcome>, postcard::Error> {
+    ) -> Result<Option<Outcome>, UnknownEntry> {
         let payload = Some(&entry.payload).filter(|payload| !payload.is_empty());
-        let change = payload.map(|payload| postcard::from_bytes(payload)).transpose()?;
+        let change = payload.map(|payload| postcard::from_bytes(payload).or(Err(UnknownEntry)));
+        let change = change.transpose()?;
         // raft-rs sees only marked changes of the members. After an unmarked one, a leader would
         // propose forever to finish a change that raft-rs has not begun.
         if !entry.is_membership && matches!(change, Some(Change::Membership(_))) {
-            return Err(postcard::Error::DeserializeBadEnum);
+            return Err(UnknownEntry);
         }
         let tracker = &mut self.tracker;
         (tracker.meta.index, tracker.meta.term, tracker.now) = (entry.index, entry.term, now);

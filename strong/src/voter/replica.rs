@@ -401,16 +401,16 @@ impl Replica {
 
     fn apply(&mut self, entry: &LogEntry, cx: &mut Context) -> Result<(), String> {
         let unknown =
-            |_| format!("a later release wrote log entry {}; upgrade this peer", entry.index);
+            || format!("a later release wrote log entry {}; upgrade this peer", entry.index);
         if entry.is_membership
             && let Change::Membership(change) =
-                postcard::from_bytes(&entry.payload).map_err(unknown)?
+                postcard::from_bytes(&entry.payload).map_err(|_| unknown())?
         {
             self.consensus.apply_membership(&change, &self.state.meta().membership, cx)?;
             self.update_role(cx);
         }
         let after = (self.state.meta().index, self.state.meta().term);
-        let outcome = self.state.apply(entry, cx.now, cx.bug).map_err(unknown)?;
+        let outcome = self.state.apply(entry, cx.now, cx.bug).map_err(|_| unknown())?;
         self.forks.check_applied(after, (&self.consensus, &self.state), cx)?;
         self.ageing.handle_applied(entry);
         let effects = self.state.take_effects();

@@ -77,7 +77,7 @@ async fn key_file_is_read_and_its_key_is_rotated() {
     let (old, new) = (new_key().unwrap(), new_key().unwrap());
     let seed = start(peer().key(old.clone())).await;
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, format!("\u{feff}# Keys\r\n{} # first\r\n", &*old.to_text())).unwrap();
+    fs::write(&file, format!("\u{feff}# Keys\r\n{} # first\r\n", *old.to_text())).unwrap();
     places::set("/etc/weft/key", file.path().display());
     places::set("10.0.0.5:7946", ANY_PORT);
     places::set("weft.internal:7946", seed.status().addr);

@@ -73,7 +73,7 @@ impl Stream {
             queries.cmd("XINFO").arg(("GROUPS", key));
         }
         let (infos, mut streams) = (server.pipeline::<Value>(&queries)?, Vec::new());
-        for ((key, first), infos) in keys.iter().zip(first_pages).zip(infos.chunks_exact(2)) {
+        for ((key, first), infos) in keys.iter().zip(first_pages).zip(infos.as_chunks::<2>().0) {
             let entries = by_id(server, first, |start, len| range(key, start, len), |entry| entry)?;
             let info = from_redis_value(infos[0].clone())?;
             streams.push(Self::new(entries, info, from_redis_value(infos[1].clone())?)?);

@@ -75,7 +75,7 @@ mod tests {
         script.args(["-qc", line, "/dev/null"]).env("SHELL", "/bin/sh").stdin(Stdio::null());
         script.env("TEST", std::env::current_exe().unwrap()).env("PANIC_IN_FULL_SCREEN", "1");
         let output = script.output().expect("this test needs script: apt-get install bsdutils");
-        let mut parser = vt100::Parser::new(100, 200, 0);
+        let mut parser = vt100::Parser::new(100.try_into().unwrap(), 200.try_into().unwrap(), 0);
         parser.process(&output.stdout);
         let (screen, text) = (parser.screen(), parser.screen().contents());
         assert!(!screen.alternate_screen() && !screen.hide_cursor(), "{text}");

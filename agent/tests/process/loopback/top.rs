@@ -60,7 +60,8 @@ fn order(screen: &str) -> String {
 /// Returns the text that has the colour `wanted`.
 fn coloured(screen: &Screen, wanted: impl Fn(Color) -> bool) -> String {
     let (rows, columns) = screen.size();
-    let cells = (0..rows).flat_map(|row| (0..columns).filter_map(move |col| screen.cell(row, col)));
+    let cells = (0..rows.get())
+        .flat_map(|row| (0..columns.get()).filter_map(move |col| screen.cell(row, col)));
     cells.filter(|cell| wanted(cell.fgcolor())).map(vt100::Cell::contents).collect()
 }
 

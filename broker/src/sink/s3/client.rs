@@ -46,7 +46,7 @@ impl Client {
         let objects: Vec<_> = names.map(|name| ObjectIdentifier::new(name.to_owned())).collect();
         let mut action = self.bucket.delete_objects(Some(&self.credentials), objects.iter());
         action.set_quiet(true);
-        let (body, md5) = action.clone().body_with_md5();
+        let (body, md5) = action.clone().body_with_md5().map_err(BrokerError::unavailable)?;
         // Without this, the signature would also be valid for another list of objects.
         action.headers_mut().insert("content-md5", md5.clone());
         let request = self.agent.post(action.sign(SIGNATURE_LIFETIME).as_str());

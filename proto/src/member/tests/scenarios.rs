@@ -24,8 +24,8 @@ fn join_through_one_seed_converges_within_two_seconds() {
     let elapsed = mesh.run_until(secs(2), Mesh::converged).expect("peers should join");
     println!("5 peers agreed after {elapsed:?}");
     mesh.run(secs(60));
-    for peer in 0..5 {
-        let events: Vec<_> = mesh.peers[peer].events.iter().map(|(_, event)| event).collect();
+    for peer in &mesh.peers {
+        let events: Vec<_> = peer.events.iter().map(|(_, event)| event).collect();
         assert_eq!(events.len(), 4, "{events:?}");
         assert!(events.iter().all(|event| matches!(event, MemberEvent::Up(_))), "{events:?}");
     }

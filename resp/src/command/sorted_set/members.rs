@@ -170,7 +170,7 @@ fn add(cx: &mut Context<'_>, args: &[&[u8]], mut options: AddOptions) -> Result<
     let pairs = pairs
         .chunks(2)
         .map(|pair| check_member(cx.keys, pair[1]).and_then(|()| Ok((pair[1], float(pair[0])?))))
-        .collect::<Result<smallvec::SmallVec<[_; 4]>, _>>()?;
+        .collect::<Result<smallvec::SmallVec<_, 4>, _>>()?;
 
     let set: Option<&mut SortedSet> =
         if options.xx { cx.keys.get_mut(key)? } else { Some(cx.keys.get_or_create(key)?) };

@@ -60,10 +60,10 @@ fn parse_with_default(arg: &[u8], default_seq: u64) -> Result<StreamId, Error> {
 }
 
 pub(super) fn write_id(reply: &mut Reply, id: StreamId) {
-    let (mut text, mut digits) = (SmallVec::<[u8; 64]>::new(), itoa::Buffer::new());
-    text.extend_from_slice(digits.format(id.ms).as_bytes());
+    let (mut text, mut digits) = (SmallVec::<u8, 64>::new(), itoa::Buffer::new());
+    text.extend_from_slice_copy(digits.format(id.ms).as_bytes());
     text.push(b'-');
-    text.extend_from_slice(digits.format(id.seq).as_bytes());
+    text.extend_from_slice_copy(digits.format(id.seq).as_bytes());
     reply.bulk(&text);
 }
 

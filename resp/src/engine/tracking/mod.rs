@@ -30,7 +30,7 @@ const BROADCAST_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(super) struct TrackedKeys {
     /// The clients that have read each key, in order. Some may have disconnected since.
-    readers: IndexMap<Box<[u8]>, SmallVec<[ClientId; 1]>>,
+    readers: IndexMap<Box<[u8]>, SmallVec<ClientId, 1>>,
     /// The size of `readers`: one for each reader of a key, and more for long keys.
     units: usize,
     /// The clients in broadcast mode, by prefix.
@@ -52,7 +52,7 @@ impl TrackedKeys {
         self.readers.len()
     }
 
-    fn remove(&mut self, key: &[u8]) -> SmallVec<[ClientId; 1]> {
+    fn remove(&mut self, key: &[u8]) -> SmallVec<ClientId, 1> {
         let Some(readers) = self.readers.swap_remove(key) else { return SmallVec::new() };
         self.units -= readers.len() + key.len() / KEY_BYTES_PER_UNIT;
         readers

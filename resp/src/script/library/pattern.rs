@@ -16,7 +16,7 @@ const RECURSION_MAX: usize = 200;
 
 pub(super) struct Match {
     pub(super) range: Range<usize>,
-    pub(super) captures: SmallVec<[Capture; 4]>,
+    pub(super) captures: SmallVec<Capture, 4>,
 }
 
 #[derive(Clone)]
@@ -51,7 +51,7 @@ pub(super) fn find(
 struct Matcher<'a> {
     budget: &'a Budget,
     text: &'a [u8],
-    captures: SmallVec<[Capture; 4]>,
+    captures: SmallVec<Capture, 4>,
 }
 
 impl Matcher<'_> {

@@ -56,7 +56,7 @@ impl Entries {
         let first = self.block_of(start).unwrap_or(start).min(end);
         let blocks = self.blocks.range(first..=end);
         let entries = blocks
-            .flat_map(|(&name, block)| SmallVec::<[_; 2]>::from_iter(self.visible(name, block)));
+            .flat_map(|(&name, block)| SmallVec::<_, 2>::from_iter(self.visible(name, block)));
         entries.filter(move |entry| (start..=end).contains(&entry.id))
     }
 

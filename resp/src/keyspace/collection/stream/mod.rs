@@ -293,8 +293,10 @@ impl Elements for Stream {
     }
 }
 
-fn encode(value: &impl Serialize) -> SmallVec<[u8; 64]> {
-    postcard::to_extend(value, SmallVec::new()).expect("invariant: a vector accepts any value")
+fn encode(value: &impl Serialize) -> SmallVec<u8, 64> {
+    let mut bytes = SmallVec::new();
+    postcard::to_extend(value, &mut bytes).expect("invariant: a vector accepts any value");
+    bytes
 }
 
 fn decode<T: DeserializeOwned>(bytes: Option<&[u8]>) -> Option<T> {
