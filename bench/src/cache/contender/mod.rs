@@ -248,9 +248,9 @@ pub(crate) fn legend() -> Vec<(&'static str, &'static str)> {
     vec![
         (WEFT, "weft::Cache through its public API"),
         ("moka", "moka::sync::Cache 0.12, W-TinyLFU; clones on a hit"),
-        ("quick_cache", "quick_cache::sync::Cache 0.7; clones on a hit"),
+        ("quick_cache", "quick_cache::sync::Cache 1.0; clones on a hit"),
         ("scc::HashCache", "scc 3, 32-way LRU; rounds its capacity up to a power of two"),
-        ("TinyUFO", "TinyUFO 0.9, default (fast) variant, built-in hasher; clones on a hit"),
+        ("TinyUFO", "TinyUFO 0.10, default (fast) variant, built-in hasher; clones on a hit"),
         ("foyer-s3fifo", "foyer-memory 0.22, S3-FIFO; a hit returns a reference-counted handle"),
         (
             "foyer-wtinylfu",
