@@ -242,6 +242,8 @@ test("change of session passes between a tab of fc357ba and a current one", asyn
   const site = await Site.start(browser);
   const [old, page] = [await site.tab("fc357ba"), await site.tab()];
   await old.evaluate(() => store.init("bob"));
+  // The restore is refused until the old tab's lock shows that it is still open.
+  await statusOf(old).toMatchObject({ session: "bob", live: true });
   await statusOf(page).toMatchObject({ session: undefined });
   expect(await page.evaluate(() => store.restoreSession())).toBe("bob");
   await page.evaluate(() => store.logout());
