@@ -19,4 +19,4 @@ source scripts/lib/instructions.sh
 simulator=${WEFT_SIM:-target/debug/weft-sim}
 [ -x "$simulator" ] || { echo "$simulator is missing; run scripts/test-simulator.sh scripted" >&2; exit 2; }
 count_instructions "${1-}" 'Instructions to receive one unbatched record' 9890 \
-  weft::sim::pair::Pair::receive "$simulator" receive --records
+  '<weft::sim::pair::Pair>::receive' "$simulator" receive --records
