@@ -19,7 +19,9 @@ Json = Any
 # Maps the path at which an item is defined, often private, to the one that programs use.
 PublicPaths = dict[tuple[str, ...], str]
 
-FORMAT_VERSION = 57
+FORMAT_VERSION = 61
+# The JSON includes hidden items, because rustdoc would also omit another crate's exports of them.
+HIDDEN = {"other": "#[doc(hidden)]"}
 IMPORTS = ["std::net::SocketAddr", "std::sync::Arc", "std::time::Duration"]
 PRELUDE = """AsMut AsRef AsyncFn AsyncFnMut AsyncFnOnce Box Clone Copy Default Eq Extend Fn FnMut
 FnOnce From Into IntoIterator Iterator Option Ord PartialEq PartialOrd Send Sized String Sync
@@ -73,11 +75,12 @@ class Crate:
         self.name = file.stem
         self.json = json.loads(file.read_bytes())
         if (found := self.json["format_version"]) != FORMAT_VERSION:
-            sys.exit(f"{file} has format {found}, not {FORMAT_VERSION}: use Rust 1.95")
+            sys.exit(f"{file} has format {found}, not {FORMAT_VERSION}: use Rust 1.100")
 
     def item(self, number: int | None) -> Json:
-        """Returns an item, or None if it is private or belongs to another crate."""
-        return self.json["index"].get(str(number))
+        """Returns an item, or None if it is private, hidden or belongs to another crate."""
+        item = self.json["index"].get(str(number))
+        return None if item and HIDDEN in item["attrs"] else item
 
     def items(self, numbers: Iterable[int | None]) -> list[Json]:
         return [item for number in numbers if (item := self.item(number))]
@@ -97,6 +100,8 @@ class Crate:
                     modules.appendleft((prefix, export["id"]))
                     continue
                 path, target = f"{prefix}::{export['name']}", self.item(export["id"])
+                if not target and str(export["id"]) in self.json["index"]:
+                    continue  # hidden where it is defined
                 yield path, export["id"]
                 if target and "module" in target["inner"]:
                     modules.append((path, export["id"]))
