@@ -20,7 +20,8 @@ Json = Any
 PublicPaths = dict[tuple[str, ...], str]
 
 FORMAT_VERSION = 61
-# The JSON includes hidden items, because rustdoc would also omit another crate's exports of them.
+# This script removes hidden items itself. If rustdoc did, it would also remove documented names,
+# such as `weft::CacheStats`, that re-export an item which is hidden in its own crate.
 HIDDEN = {"other": "#[doc(hidden)]"}
 IMPORTS = ["std::net::SocketAddr", "std::sync::Arc", "std::time::Duration"]
 PRELUDE = """AsMut AsRef AsyncFn AsyncFnMut AsyncFnOnce Box Clone Copy Default Eq Extend Fn FnMut
