@@ -15,6 +15,7 @@
 
 mod builder;
 mod health;
+mod isolation;
 mod keys;
 mod plan;
 mod profile;
@@ -753,9 +754,10 @@ impl Mesh {
     #[doc(alias = "subscribe")]
     pub async fn watch(&self, filter: WatchFilter) -> Watch {
         let (channel, membership) = self.watchers();
-        let request = filter.needs_keys_of().and_then(|name| self.request_keys(name).ok());
+        let requests = filter.needs_keys_of().iter().filter_map(|it| self.request_keys(it).ok());
+        let requests = Vec::from_iter(requests);
         let watch = Watch::start(channel, filter, &self.inner.hasher).await;
-        watch.with_membership(Some(Arc::new((membership, request))))
+        watch.with_membership(Some(Arc::new((membership, requests))))
     }
 
     /// Makes every writer of `namespace` publish its keys, which records otherwise carry only as

@@ -64,6 +64,7 @@ impl Station {
             paths,
             is_seed,
             silence,
+            is_on_probation: self.probation.is_clearing,
         }
     }
 

@@ -32,6 +32,8 @@ pub(crate) struct View {
     pub(crate) is_seed: bool,
     /// Why this peer has no member on another host, if it expects one.
     pub(crate) silence: Option<String>,
+    /// Whether this peer keeps emptying its caches, because it has not joined.
+    pub(crate) is_on_probation: bool,
 }
 
 /// The state of a member, according to this peer's SWIM failure detector.

@@ -22,7 +22,7 @@ pub(crate) const CANARY_NAMESPACE: &str = "weft.canary";
 /// [`pattern`](Self::pattern) replace one another. Flush and lag events are always delivered.
 #[derive(Clone, Debug, Default)]
 pub struct WatchFilter {
-    namespace: Option<String>,
+    namespaces: Option<Vec<String>>,
     keys: Keys,
     topic: Option<Topic>,
     is_named_only: bool,
@@ -49,7 +49,14 @@ impl WatchFilter {
     /// Returns a filter that matches every record in one namespace.
     #[must_use]
     pub fn namespace(namespace: impl Into<String>) -> Self {
-        Self { namespace: Some(namespace.into()), ..Self::default() }
+        Self::namespaces(vec![namespace.into()])
+    }
+
+    /// Returns a filter that matches every record in these namespaces. Not part of the public API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn namespaces(namespaces: Vec<String>) -> Self {
+        Self { namespaces: Some(namespaces), ..Self::default() }
     }
 
     /// Restricts the filter to records that may affect `key`.
@@ -130,10 +137,10 @@ impl WatchFilter {
         Self { after: Some(cursor), ..self }
     }
 
-    /// Returns the namespace, if this filter has one and cannot be applied to hashes.
-    pub(crate) fn needs_keys_of(&self) -> Option<&str> {
+    /// Returns the namespaces of this filter, if it cannot be applied to hashes.
+    pub(crate) fn needs_keys_of(&self) -> &[String] {
         let needs_keys = matches!(self.keys, Keys::Prefix(_) | Keys::Pattern(_));
-        self.namespace.as_deref().filter(|_| needs_keys)
+        self.namespaces.as_deref().filter(|_| needs_keys).unwrap_or_default()
     }
 }
 
@@ -155,7 +162,7 @@ impl Keys {
 /// A [`WatchFilter`] prepared for matching records.
 #[derive(Debug)]
 pub(super) struct Matcher {
-    namespace: Option<String>,
+    namespaces: Option<Vec<String>>,
     keys: Keys,
     topic: Option<Topic>,
     /// The hash of the key for [`Keys::One`], and otherwise 0.
@@ -169,16 +176,16 @@ pub(super) struct Matcher {
 impl Matcher {
     /// Splits a filter into its matcher and its starting cursor.
     pub(super) fn new(filter: WatchFilter, hasher: &KeyHasher) -> (Self, Option<Cursor>) {
-        let WatchFilter { namespace, keys, topic, is_named_only, after } = filter;
+        let WatchFilter { namespaces, keys, topic, is_named_only, after } = filter;
         let hash = if let Keys::One(key) = &keys { hasher.hash(key).0 } else { 0 };
         let omits_unnamed = is_named_only && !matches!(keys, Keys::One(_));
         let internal = InternalRecords::default();
-        (Self { namespace, keys, topic, hash, omits_unnamed, internal, unnamed: 0 }, after)
+        (Self { namespaces, keys, topic, hash, omits_unnamed, internal, unnamed: 0 }, after)
     }
 
     fn selects(&self, namespace: &str) -> bool {
-        let selected = self.namespace.as_deref();
-        selected.map_or_else(|| namespace != CANARY_NAMESPACE, |selected| selected == namespace)
+        let includes = |selected: &[String]| selected.iter().any(|name| name == namespace);
+        self.namespaces.as_deref().map_or_else(|| namespace != CANARY_NAMESPACE, includes)
     }
 
     /// Returns `true` if a record may affect a key that the filter selects.

@@ -134,6 +134,7 @@ async fn run_peer(
         }
     };
     log_startup(&config, &mesh, listeners.as_ref());
+    super::descriptors::raise_limit(0);
     let resp = sidecar::start(&mesh, resp, resp_listeners)?;
 
     let limit = usize::try_from(config.replicated_limit.value).unwrap_or(usize::MAX);

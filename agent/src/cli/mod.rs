@@ -15,6 +15,7 @@ mod config;
 mod control;
 mod dashboard;
 mod demo;
+mod descriptors;
 mod doctor;
 mod exit;
 mod fleet;

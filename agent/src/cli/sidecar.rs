@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 use weft::Mesh;
 use weft_resp::{Config, Listener, Server};
 
@@ -11,10 +10,6 @@ use super::exit::{AGENT, Failure};
 use crate::config::RespConfig;
 use crate::http::types::RespStatus;
 use crate::http::{NamespaceSpec, Namespaces};
-
-/// File descriptors beyond those of clients. This is the usual soft limit, within which an agent
-/// without a server runs.
-const OTHER_DESCRIPTORS: u64 = 1_024;
 
 /// Binds every configured address.
 pub(super) fn bind(config: &RespConfig) -> Result<Vec<Listener>, Failure> {
@@ -37,21 +32,9 @@ pub(super) fn start(
             warn!(%addr, "resp-insecure: any client can read and change the databases");
         }
     }
-    raise_descriptor_limit(OTHER_DESCRIPTORS.saturating_add(config.max_clients as u64));
+    super::descriptors::raise_limit(config.max_clients);
     let server = Server::start(mesh, config, listeners);
     Ok(Some(Arc::new(server.map_err(|error| Failure::new(AGENT, error.to_string()))?)))
-}
-
-/// Raises the soft limit as far toward `wanted` as the hard limit allows. The server warns if the
-/// result is too low.
-fn raise_descriptor_limit(wanted: u64) {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.map_or(wanted, |maximum| wanted.min(maximum));
-    if current.is_some_and(|current| current < wanted)
-        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum })
-    {
-        debug!(%error, wanted, "cannot raise the limit on open files");
-    }
 }
 
 /// Gives the server its databases once they have synchronised. The error is fatal.

@@ -9,6 +9,17 @@ use weft_proto::wire::value::{VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX};
 /// Operators' tools open only a few, and each costs tens of kilobytes.
 pub(super) const CONNECTIONS_MAX: usize = 128;
 
+/// A connection's socket is duplicated, to detect that its client has given up.
+pub(super) const DESCRIPTORS_PER_CONNECTION: usize = 2;
+
+/// Maximum number of streams of client caches, one for each worker process of a large host; further
+/// requests get 503. They count neither as connections nor as requests in flight.
+pub(super) const CACHE_STREAMS_MAX: usize = 512;
+
+/// The open files that those streams need.
+#[cfg(feature = "cli")]
+pub(crate) const CACHE_STREAM_DESCRIPTORS: usize = CACHE_STREAMS_MAX * DESCRIPTORS_PER_CONNECTION;
+
 /// Maximum number of authenticated requests in flight; further requests get 503. Their connections
 /// cannot be evicted, so some slots must remain for unauthenticated clients such as health checks.
 pub(super) const AUTHENTICATED_REQUESTS_MAX: usize = 96;
@@ -139,6 +150,10 @@ pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request waits for this peer to reach a consistency token, which may be forged. A lost
 /// record is normally repaired well within this time.
 pub(super) const TOKEN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A peer with an older horizon may be missing invalidations, so browsers and client caches must not
+/// rely on it. This is well above the time that it takes to detect a crashed member.
+pub(super) const HORIZON_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Interval between keepalive events on an idle watch stream.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);

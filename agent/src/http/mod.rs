@@ -12,6 +12,7 @@ mod assets;
 mod body;
 mod browser_events;
 mod causal;
+mod client_caches;
 mod commits;
 mod confirmation;
 mod consumers;
@@ -51,6 +52,8 @@ pub(crate) use self::disconnect::COMMAND_USER_AGENT;
 pub(crate) use self::error::abridge;
 #[cfg(feature = "cli")]
 pub(crate) use self::fuzz::request_target;
+#[cfg(feature = "cli")]
+pub(crate) use self::limits::CACHE_STREAM_DESCRIPTORS;
 pub(crate) use self::limits::{
     ACK_TIMEOUT_MAX, BODY_BYTES_MAX, HEAD_BYTES_MAX, INVALIDATE_KEYS_MAX, KEEPALIVE_INTERVAL,
     URI_BYTES_MAX,

@@ -36,6 +36,8 @@ pub(super) struct Connection {
     pub(super) socket: Option<Arc<str>>,
     /// Whether an authenticated request is in flight.
     busy: AtomicBool,
+    /// Whether another limit counts this connection, which is then never evicted.
+    detached: AtomicBool,
     /// When the connection was accepted or last finished an authenticated request, in nanoseconds
     /// of the monotonic clock.
     served_at: AtomicU64,
@@ -44,10 +46,16 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(trusted: bool, socket: Option<Arc<str>>) -> Arc<Self> {
         let served_at = AtomicU64::new(monotonic_nanos());
-        Arc::new(Self { trusted, socket, busy: AtomicBool::new(false), served_at })
+        let (busy, detached) = Default::default();
+        Arc::new(Self { trusted, socket, busy, detached, served_at })
     }
 
-    // `Relaxed` suffices for `busy` and `served_at`, because they publish no other data.
+    /// Exempts this connection from the limit. It must close after the current response.
+    pub(super) fn detach(&self) {
+        self.detached.store(true, Ordering::Relaxed);
+    }
+
+    // `Relaxed` suffices for the flags and `served_at`, because they publish no other data.
     fn is_busy(&self) -> bool {
         self.busy.load(Ordering::Relaxed)
     }
@@ -80,9 +88,10 @@ pub(crate) async fn serve(listeners: Listeners, router: Router) {
     let mut connections: Vec<(Arc<Connection>, AbortHandle)> = Vec::new();
     loop {
         let (stream, trusted) = listeners.accept().await;
-        // Reap finished tasks, so that neither collection outgrows the connection limit.
+        // Reap finished tasks, so that neither collection outgrows the connection limits.
         while tasks.try_join_next().is_some() {}
-        connections.retain(|(_, task)| !task.is_finished());
+        connections
+            .retain(|(it, task)| !task.is_finished() && !it.detached.load(Ordering::Relaxed));
         if connections.len() >= CONNECTIONS_MAX {
             evict_idle(&mut connections);
         }

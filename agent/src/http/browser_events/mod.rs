@@ -8,30 +8,24 @@ mod changes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use axum::http::{HeaderMap, HeaderName, StatusCode};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
-use weft::{ConsistencyToken, Cursor, Mesh, Watch, WatchFilter};
+use weft::{ConsistencyToken, Mesh, Watch, WatchFilter};
 
 use self::changes::Changes;
 pub use self::changes::Subject;
 use super::error::ApiError;
-use super::limits::{CURSOR_BYTES_MAX, KEEPALIVE_INTERVAL, TOKEN_TIMEOUT};
-use super::stream::{ChunkBody, ChunkSource};
+use super::limits::{HORIZON_AGE_MAX, KEEPALIVE_INTERVAL, TOKEN_TIMEOUT};
+use super::stream::{CATCH_UP_INTERVAL, ChunkSource, encode_event, event_stream, last_event_id};
 
 /// The version of the event format.
 const FORMAT: u8 = 1;
 /// A stream ends after this long, so that the application authorises the client again.
 const LIFETIME: Duration = Duration::from_secs(300);
-/// A peer with an older horizon sends no `ping`, since it may be missing invalidations itself. This
-/// is well above the time that it takes to detect a crashed member.
-const HORIZON_AGE_MAX: Duration = Duration::from_secs(30);
-/// Intervals between attempts to send a `ping` that is due.
-const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
+/// The interval between attempts to send a `ping` while the horizon is too old.
 const HORIZON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of one stream.
@@ -52,13 +46,7 @@ impl<F: Fn(Subject<'_>) -> bool + Send + 'static> EventStream<F> {
                 "cannot stream invalidations: this peer has left its mesh; use a running one",
             );
         };
-        let headers = [
-            (CONTENT_TYPE, "text/event-stream"),
-            (CACHE_CONTROL, "no-store, no-transform"),
-            // nginx would otherwise hold events back until its buffer is full.
-            (HeaderName::from_static("x-accel-buffering"), "no"),
-        ];
-        (headers, Body::new(ChunkBody::new(events))).into_response()
+        event_stream(events)
     }
 }
 
@@ -95,7 +83,7 @@ impl<F: Fn(Subject<'_>) -> bool + Send + 'static> Events<F> {
     async fn start(stream: EventStream<F>, headers: &HeaderMap) -> Option<Self> {
         let mesh = &stream.mesh;
         let header = |name| headers.get(name)?.to_str().ok();
-        let mut cursor = header("last-event-id").and_then(|id| id.parse::<Cursor>().ok());
+        let mut cursor = last_event_id(headers);
         // This peer's tokens replace the client's, so they must cover at least as much.
         if let Some(token) = header("weft-token").and_then(|token| token.parse().ok())
             && mesh.reached(&token, TOKEN_TIMEOUT).await.is_err()
@@ -165,11 +153,7 @@ impl<F: Fn(Subject<'_>) -> bool + Send + 'static> Events<F> {
     fn encode(&self, kind: &str, changes: Option<&Changes>) -> String {
         let (keys, tags) = changes.map(|changes| (&changes.keys, &changes.tags)).unzip();
         let data = EventData { format: FORMAT, kind, keys, tags, token: self.token.to_string() };
-        let data = serde_json::to_string(&data).expect("invariant: text and numbers serialise");
-        // An empty ID makes the client start over when it reconnects.
-        let cursor = self.watch.cursor().map(Cursor::to_string);
-        let id = cursor.filter(|text| text.len() <= CURSOR_BYTES_MAX).unwrap_or_default();
-        format!("id: {id}\ndata: {data}\n\n")
+        encode_event(&self.watch, &data)
     }
 }
 

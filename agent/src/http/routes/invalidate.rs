@@ -145,9 +145,13 @@ async fn publish_and_wait<K: AsRef<[u8]> + Send>(
         invalidations.into_iter().map(|invalidate| with_options(request, invalidate)).collect();
     let checked = invalidations.iter().try_for_each(Invalidate::check);
     checked.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    if request.confirm {
+        admin.client_caches.check_connected(admin).await?;
+    }
     let warnings = warnings(admin, request);
     let Some(wait_request) = &request.wait else {
-        return Ok(Json(InvalidateResponse { warnings, ..publish(request, invalidations).await? }));
+        let result = publish(admin, request, invalidations).await?;
+        return Ok(Json(InvalidateResponse { warnings, ..result }));
     };
     let (_slot, regions) =
         (reserve_wait(admin, wait_request, extra_time).await?, regions(admin).await?);
@@ -157,7 +161,7 @@ async fn publish_and_wait<K: AsRef<[u8]> + Send>(
     };
     let awaited = Vec::from_iter(wait().covering(&invalidations).check()?);
     check_targets(admin, &awaited).await?;
-    let result = publish(request, invalidations).await?;
+    let result = publish(admin, request, invalidations).await?;
     let operation = run_wait(wait().in_regions(awaited)).await;
     let operation = Some(operation.map_err(|error| error.after_publishing(result.published))?);
     Ok(Json(InvalidateResponse { operation, warnings, ..result }))
@@ -166,6 +170,7 @@ async fn publish_and_wait<K: AsRef<[u8]> + Send>(
 /// Publishes validated invalidations in order. Only the last one waits for acknowledgements,
 /// because a peer that has applied it has applied them all.
 async fn publish<K: AsRef<[u8]> + Send>(
+    admin: &Admin,
     request: &InvalidateRequest,
     mut invalidations: Vec<Invalidate<'_, K>>,
 ) -> Result<InvalidateResponse, ApiError> {
@@ -198,6 +203,12 @@ async fn publish<K: AsRef<[u8]> + Send>(
             }
         }),
     };
+    if request.confirm {
+        // A silent peer is reported by the failure detector.
+        admin.client_caches.confirm(&admin.mesh).await.map_err(|error| {
+            ApiError::unavailable(error.to_string()).after_publishing(published).unreported()
+        })?;
+    }
     Ok(InvalidateResponse { acks, ..InvalidateResponse::new(published) })
 }
 

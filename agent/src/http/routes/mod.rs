@@ -1,6 +1,7 @@
 //! The route table: the path, access rule and handlers of every route.
 
 mod audit;
+mod cache_events;
 mod consumers;
 mod control;
 mod doctor;
@@ -78,6 +79,7 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/publish", Authenticated, post(records::publish)),
         ("/v1/watch", Authenticated, get(watch::watch)),
         ("/v1/events", Authenticated, get(events::events)),
+        ("/v1/caches/events", Authenticated, get(cache_events::events)),
         ("/v1/trace", Viewer, post(trace::trace)),
         ("/v1/fleet/invalidated", Viewer, get(invalidated::invalidated)),
         ("/v1/values", Authenticated, get(values::get)),

@@ -19,6 +19,7 @@ pub(super) use self::audits::{Audit, Audits};
 pub(crate) use self::control::{Control, ReloadError};
 pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
 pub(crate) use self::sinks::RunningSink;
+use super::client_caches::ClientCaches;
 use super::consumers::Consumers;
 use super::doctor::Doctor;
 use super::error::ApiError;
@@ -36,6 +37,7 @@ pub(crate) struct Admin {
     pub(super) mesh: Mesh,
     pub(super) watches: Arc<Semaphore>,
     pub(super) waits: Arc<Semaphore>,
+    pub(super) client_caches: Arc<ClientCaches>,
     pub(super) doctor: Arc<Doctor>,
     pub(super) audits: Audits,
     pub(super) consumers: Consumers,
@@ -85,6 +87,7 @@ impl Admin {
             annotations: vec![Arc::new(annotation)],
             watches,
             waits,
+            client_caches: Arc::new(ClientCaches::new()),
             #[cfg(feature = "strong")]
             backups: Arc::new(Semaphore::new(1)),
             namespaces,

@@ -76,7 +76,8 @@ fn unauthenticated_client_is_read_only_if_no_token_is_configured() {
 fn only_health_checks_are_public_if_a_token_is_configured() {
     let token = "a-token-of-20-characters";
     let server = Server::start_with(Some(BearerToken::new(token).expect("valid token")));
-    for path in ["/v1/status", "/v1/members", "/v1/watch", "/v1/events", "/v1/keys", "/metrics"] {
+    let streams = ["/v1/watch", "/v1/events", "/v1/caches/events"];
+    for path in ["/v1/status", "/v1/members", "/v1/keys", "/metrics"].into_iter().chain(streams) {
         assert_eq!(server.request_tcp(&format!("GET {path}"), "", "").0, 401, "{path}");
     }
     assert_eq!(server.request_tcp("GET /nowhere", "", "").0, 404);

@@ -2,6 +2,7 @@
 
 mod access;
 mod bodies;
+mod client_caches;
 mod loop_failure;
 mod released;
 mod sessions;

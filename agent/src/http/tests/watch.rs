@@ -30,7 +30,7 @@ impl Server {
 
 impl Lines {
     /// Skips to the next line that starts with `prefix`, and returns the rest of it.
-    fn next_with_prefix(&mut self, prefix: &str) -> String {
+    pub(super) fn next_with_prefix(&mut self, prefix: &str) -> String {
         loop {
             let line = self.read_line();
             assert!(!line.is_empty(), "unexpected end of stream");

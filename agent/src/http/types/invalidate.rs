@@ -69,6 +69,10 @@ pub(crate) struct InvalidateRequest {
     /// The longest wait for acknowledgements, from 1 to 3,000 (the default). Requires `acked`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeout_ms: Option<u64>,
+    /// Delays the response until another peer, if one is live, has the invalidation, and it has been
+    /// sent to this agent's client caches. An agent that is cut off from its mesh responds with 503.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) confirm: bool,
 }
 
 /// The send priority of an invalidation.

@@ -8,7 +8,8 @@ use super::document::{Operation, get, post};
 use crate::http::routes::operations::RulesQuery;
 use crate::http::routes::records::{LeaseRequest, MessageRequest};
 use crate::http::routes::{
-    consumers, doctor, events, invalidate, invalidated, regions, strong, values, watch,
+    cache_events, consumers, doctor, events, invalidate, invalidated, regions, strong, values,
+    watch,
 };
 use crate::http::types::strong::{
     AcquireRequest, GetResponse, GroupStatus, LockResponse, LockStateResponse, OwnerRequest,
@@ -64,7 +65,8 @@ fn invalidation() -> Vec<Operation> {
         /// Give `namespace`, and either `all` or 1 to 10,000 keys, tags, prefixes and patterns. The
         /// whole request is validated before anything is published, and retrying it is safe. A 503
         /// means that the queue stayed full for 3 s or, with `acked`, that too few peers or zones
-        /// are live or too many callers are waiting.
+        /// are live or too many callers are waiting. With `confirm`, it also means that the agent is
+        /// cut off, or that no peer acknowledged within a second.
         invalidate: post("/v1/invalidate")
             .body::<InvalidateRequest>(r#"{"namespace": "users", "keys": ["42"]}"#)
             .confirms::<InvalidateResponse>();
@@ -116,6 +118,15 @@ fn invalidation() -> Vec<Operation> {
             .query::<watch::WatchQuery>("namespace=users&key=42&after=0")
             .header("Last-Event-ID", "A cursor, which takes precedence over `after`.")
             .lines::<WatchLineWithCursor>()
+            .media("text/event-stream");
+
+        /// Stream invalidations to the caches of a client process.
+        ///
+        /// `docs/reference/client-protocol.md` defines the events. An agent serves 512 of these
+        /// streams, or fewer if its limit on open files is below 1,536.
+        stream_cache_events: get("/v1/caches/events")
+            .query::<cache_events::CacheEventsQuery>("namespaces=users")
+            .header("Last-Event-ID", "The ID of the event after which to resume.")
             .media("text/event-stream");
 
         /// Stream invalidations to relay to browsers.

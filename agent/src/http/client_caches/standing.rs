@@ -1,0 +1,70 @@
+//! Decides whether this peer receives invalidations well enough for its clients to cache.
+
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::http::limits::HORIZON_AGE_MAX;
+use crate::http::state::Admin;
+
+/// How long a verdict is reused, because each needs a new view from the event loop.
+pub(super) const VERDICT_LIFETIME: Duration = Duration::from_millis(250);
+/// Clients stop caching after this long without a ping.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// The peer's state, as far as clients depend on it.
+#[derive(Clone, Default)]
+pub(super) struct Verdict {
+    /// Why clients must not cache, with the remedy.
+    pub(super) problem: Option<String>,
+    pub(super) reaches_other_hosts: bool,
+}
+
+/// The latest verdict.
+#[derive(Default)]
+pub(super) struct Standing(Mutex<Option<Checked>>);
+
+struct Checked {
+    verdict: Verdict,
+    at: Instant,
+    /// Since when verdicts have been frequent enough for clients to keep caching.
+    continuous_since: Instant,
+}
+
+impl Standing {
+    pub(super) async fn verdict(&self, admin: &Admin) -> Verdict {
+        let mut last = self.0.lock().await;
+        if let Some(last) = last.as_ref().filter(|last| last.at.elapsed() < VERDICT_LIFETIME) {
+            return last.verdict.clone();
+        }
+        let is_responsive = admin.refresh().await;
+        let at = Instant::now();
+        let recent = last.as_ref().filter(|last| at < last.at + SILENCE_MAX);
+        let continuous_since = recent.map_or(at, |last| last.continuous_since);
+        // After a suspension, the peer must catch up before clients use their entries again.
+        let horizon_age_max = HORIZON_AGE_MAX.min(at - continuous_since + SILENCE_MAX);
+        let verdict = if is_responsive {
+            let reaches_other_hosts = admin.mesh.reaches_other_hosts();
+            Verdict { problem: problem(admin, horizon_age_max), reaches_other_hosts }
+        } else {
+            let problem = "the agent is stopping or starved of CPU time; see its log".to_owned();
+            Verdict { problem: Some(problem), reaches_other_hosts: false }
+        };
+        last.insert(Checked { verdict, at, continuous_since }).verdict.clone()
+    }
+}
+
+fn problem(Admin { mesh, .. }: &Admin, horizon_age_max: Duration) -> Option<String> {
+    if let Some(reason) = mesh.gates().into_iter().find_map(|gate| gate.reason) {
+        return Some(format!("the agent is not ready: {reason}; see `weft doctor`"));
+    }
+    if let Some(cause) = mesh.cut_off() {
+        return Some(format!("the agent is cut off: {cause}"));
+    }
+    let horizon = mesh.horizon();
+    horizon.age.filter(|&age| age > horizon_age_max).map(|_| {
+        let peer = horizon.held_back_by.as_deref().unwrap_or("other peers");
+        format!("the agent may be missing invalidations of {peer}; see `weft doctor`")
+    })
+}
