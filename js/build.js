@@ -11,7 +11,7 @@ const BROTLI_BYTES_MAX = 9_000;
 const INTERNAL = [
   "changed|commit|end|entry|fallBack|fill|inOrder|isLive|lifetime|makeRoom|move|newWriteId",
   "noteChange|onChange|onMove|post|prepare|quietUntil|receive|rejoin|share|start|state|sync",
-  "byKey|expiredEarly|throwIfRecent|ticket",
+  "byKey|expiredEarly|throwIfRecent|ticket|connect|mayEnd|recover|silenceMaxMs|startTimer",
 ].join("|");
 
 for (const name of ["index", "events"]) {

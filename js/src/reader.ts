@@ -1,11 +1,10 @@
 // Reads a backend's stream of invalidations, and resumes it after interruptions.
 
-import { backOff, childOf, listen, unlessAborted } from "./util.js";
+import { type Source, follow } from "./follow.js";
+import { backOff, listen, unlessAborted } from "./util.js";
 
 /** The server sends a `ping` every 15 s. After three are missing, the stream counts as lost. */
 export const SILENCE_MAX_MS = 45_000;
-/** The maximum length of an event. A server's events stay well below it. */
-const EVENT_LENGTH_MAX = 1 << 20;
 /** A stream that ends sooner than this has failed, even if it was working. */
 const RENEWAL_MIN_MS = 10_000;
 
@@ -57,20 +56,17 @@ export async function readStream(
   options: WatchOptions & { signal: AbortSignal },
 ): Promise<void> {
   let { cursor = "", token = "" } = options;
-  let failures = 0;
+  let startedAt = 0;
+  let isLive = false;
 
-  async function connect(connection: AbortController): Promise<void> {
-    const { signal } = connection;
-    const startedAt = Date.now();
-    let isLive = false;
-    let timer: ReturnType<typeof setTimeout> | undefined;
-    const restartTimer = (): void => {
-      clearTimeout(timer);
-      timer = setTimeout(() => connection.abort(new Error("no ping for 45 s")), SILENCE_MAX_MS);
-    };
-    listen("offline", () => connection.abort(new Error("offline")), signal);
-    try {
-      restartTimer();
+  const source: Source = {
+    silenceMaxMs: SILENCE_MAX_MS,
+    startTimer: (task, milliseconds) => setTimeout(task, milliseconds),
+    async connect(connection) {
+      const { signal } = connection;
+      startedAt = Date.now();
+      isLive = false;
+      listen("offline", () => connection.abort(new Error("offline")), signal);
       const headers = await unlessAborted(headersOf(options), signal);
       const own = { Accept: "text/event-stream", "Last-Event-ID": cursor, "Weft-Token": token };
       Object.entries(own).forEach(([name, value]) => value && headers.set(name, value));
@@ -85,38 +81,24 @@ export async function readStream(
       if (!(response.ok && body && type?.startsWith(own.Accept))) {
         throw new Error(`${url} returned ${status} (${type}) instead of an event stream`);
       }
-      for await (const { id, data } of readEvents(body)) {
-        signal.throwIfAborted();
-        const event = parseEvent(id, data);
-        await listener(event);
-        ({ cursor, token } = event);
-        if (event.type === "ping") {
-          restartTimer();
-          isLive = true;
-          failures = 0;
-        }
-      }
-      // The server ends a working stream every few minutes, to authorise it again.
-      if (!isLive || Date.now() - startedAt < RENEWAL_MIN_MS) {
-        throw new Error("the server closed the stream");
-      }
-    } finally {
-      clearTimeout(timer);
-      connection.abort();
-    }
-  }
-
-  while (!options.signal.aborted) {
-    try {
-      await connect(childOf(options.signal));
-    } catch (error) {
-      if (!options.signal.aborted) {
-        // Starts first, so that it sees the network return while the listener runs.
-        const wait = backOff(failures++, options.signal);
-        await Promise.allSettled([wait, (async () => await listener({ type: "lost", error }))()]);
-      }
-    }
-  }
+      return body.getReader();
+    },
+    async receive(id, data) {
+      const event = parseEvent(id, data);
+      await listener(event);
+      ({ cursor, token } = event);
+      return event.type === "ping" && (isLive = true);
+    },
+    // The server ends a working stream every few minutes, to authorise it again.
+    mayEnd: () => isLive && Date.now() - startedAt >= RENEWAL_MIN_MS,
+    recover: (error, failures) =>
+      // The wait starts first, so that it sees the network return while the listener runs.
+      Promise.allSettled([
+        backOff(failures, options.signal),
+        (async () => await listener({ type: "lost", error }))(),
+      ]),
+  };
+  await follow(source, options.signal);
 }
 
 export async function headersOf({ headers }: WatchOptions): Promise<Headers> {
@@ -132,34 +114,4 @@ function parseEvent(cursor: string, data: string): InvalidationEvent & Position 
   return format === 1 && type === "invalidate" && isTextList(keys) && isTextList(tags)
     ? { type, keys, tags, ...position }
     : { type: format === 1 && type === "ping" ? type : "reset", ...position };
-}
-
-/** Parses server-sent events. `EventSource` cannot send headers or resume after a reload. */
-async function* readEvents(
-  body: ReadableStream<Uint8Array>,
-): AsyncGenerator<{ id: string; data: string }> {
-  const reader = body.getReader();
-  const decoder = new TextDecoder();
-  let rest = "";
-  let id = "";
-  let data = "";
-  for (let chunk; !(chunk = await reader.read()).done;) {
-    // A final CR may be half of a CRLF, so it waits for the next chunk.
-    const lines = (rest + decoder.decode(chunk.value, { stream: true })).split(/\r\n|\n|\r(?!$)/);
-    rest = lines.pop()!;
-    for (const line of lines) {
-      const [, field, value = ""] = /^(id|data)(?:: ?(.*))?$/s.exec(line) ?? [];
-      if (field === "id") {
-        id = value;
-      } else if (field) {
-        data += value + "\n";
-      } else if (!line && data) {
-        yield { id, data };
-        data = "";
-      }
-    }
-    if (rest.length + data.length > EVENT_LENGTH_MAX) {
-      throw new Error("an event exceeds 1 MiB");
-    }
-  }
 }
