@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds optimised packages and Python wheels in target/artifacts, which it empties first.
+# Builds optimised packages, Python wheels and the npm package in target/artifacts, which it empties first.
 #
 #   scripts/release.sh             x86-64 and arm64, for this operating system
 #   scripts/release.sh TARGET...   only these Rust targets
@@ -19,6 +19,7 @@ fi
 # A missing tool should stop the script now, not after the build.
 for target in "$@"; do select_target "$target"; done
 need cargo Rust
+need npm "Node.js 26"
 use_rust_target "$@"
 
 if [ -z "${WEFT_COMMIT:-}" ] && [ -e .git ] && [ -n "$(git status --porcelain)" ]; then
@@ -35,6 +36,7 @@ if [ "$os" = linux ]; then
 fi
 
 rm -rf target/artifacts
+scripts/npm-package.sh target/artifacts
 for target in "$@"; do
   cargo "$command" --locked --profile dist --package weft-agent --bin weft \
     --target "$target$suffix" --target-dir target/cross

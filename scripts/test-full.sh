@@ -11,6 +11,7 @@
 #   clusters        brokers, sinks and locks on NATS and Redis clusters that lose a server
 #   compat          the files of all releases, and a rolling upgrade from the latest
 #   python          the Python package, also in real servers with PostgreSQL, and on MySQL
+#   node            the Node.js package, with agents, PostgreSQL, and Rust and Python peers (root)
 #   counts          the instructions of a cache miss
 #   interpreters    the Python package on the oldest and the newest Python, with the newest MySQL
 #   sweeps          every fixed seed of the long sweeps, and the slow simulations

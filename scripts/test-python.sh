@@ -30,7 +30,8 @@ source scripts/lib/python.sh
 # These tests mostly wait, so inlining would cost more time than it saves.
 unset RUSTC_WORKSPACE_WRAPPER
 
-sources=(python/weft_mesh examples/python-decorator examples/containers/python/*.py bench/python*.py)
+sources=(python/weft_mesh examples/python-decorator examples/containers/python/*.py bench/python*.py
+  node/tests/programs/worker.py)
 versions=(default 3.10 3.14)
 is_full=no
 # Enough concurrent tests to keep two cores busy.

@@ -29,6 +29,9 @@ jobs:
       - run: |
           apt-get update
           apt-get install -y --no-install-recommends iproute2 jq python3-venv qemu-user-static skopeo umoci
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: rustup target add ${{ matrix.target }}
       - run: scripts/release.sh ${{ matrix.target }}
       - run: scripts/check-release.sh
@@ -49,6 +52,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: scripts/release.sh ${{ matrix.target }}
       - name: Run the demo from the archive
         run: |
@@ -71,9 +77,12 @@ jobs:
       - uses: actions/download-artifact@v6
       - name: Merge and verify the checksums
         run: |
-          mv ./*/weft* .
-          sort -k 2 ./*/SHA256SUMS > SHA256SUMS
-          sha256sum --check SHA256SUMS
+          # Every job has built the npm package, and the last one stays.
+          for directory in ./*/; do
+            (cd "$directory" && sha256sum --check SHA256SUMS)
+            mv "$directory"weft* .
+          done
+          sha256sum weft* > SHA256SUMS
       - name: Check that the tag matches the version in Cargo.toml
         run: ls "weft-${GITHUB_REF_NAME#v}-linux-amd64.tar.gz"
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes weft* SHA256SUMS

@@ -99,6 +99,12 @@ BENCHMARKS = {
         builds=("scripts/bench-python.sh --help > /dev/null",),
         completion_text="packages",
     ),
+    "node": Benchmark(
+        "scripts/test-node.sh bench",
+        (REDIS, "npm"),
+        builds=("cargo build --locked",),
+        completion_text="packages",
+    ),
     "replicated": Benchmark(f"{LOCAL} replicated", (REDIS,), plots=("writes",)),
     "redis": Benchmark(
         f"scripts/bench-resp.sh --skip {LIST_SCENARIOS} {JSON}",

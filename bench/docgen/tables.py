@@ -246,7 +246,7 @@ def headlines(outputs: Mapping[str, str]) -> dict[str, str]:
 RENDERERS: dict[str, Callable[[str], str]] = {
     **dict.fromkeys(["invalidation", "many-keys", "send-interval", "hosts", "regions"], cluster),
     **dict.fromkeys(["replicated", "reads", "failover"], summary),
-    **dict.fromkeys(["python", "memory-shapes", "source"], printed_markdown),
+    **dict.fromkeys(["python", "node", "memory-shapes", "source"], printed_markdown),
     "defaults": defaults,
     "service": service,
     "cache": cache,

@@ -41,6 +41,7 @@ test_lint() {
   step "lint: Redis clients and other Python" scripts/test-clients.sh lint
   step "lint: dashboard" scripts/test-dashboard.sh lint
   step "lint: browser store" scripts/test-browser.sh lint
+  step "lint: Node.js package" scripts/test-node.sh lint
 }
 
 tools[clippy]=""
@@ -118,6 +119,15 @@ build_interpreters() {
 }
 test_interpreters() { MYSQLD=mysql-9.6 step "interpreters" scripts/test-python.sh --python=3.10,3.14 test; }
 
+tools[node]="root node postgres python3 python3-dev"
+build_node() {
+  step "node: build" cargo build --locked -p weft-features -p weft-agent -p weft-node-peer --bins --examples
+  # The suite `python` has installed the same wheel if it came first, and its tests may be running.
+  [[ " ${suites[*]} " == *" python "*"node "* ]] \
+    || step "node: build and install the wheel" scripts/test-python.sh --python=default install
+}
+test_node() { step "node" scripts/test-node.sh test "${root_options[@]}"; }
+
 tools[counts]="valgrind"
 check_counts() { step "counts: instructions per miss" scripts/miss-cost.sh; }
 
@@ -190,7 +200,7 @@ check_platforms() {
   step "platforms: packaged crates" scripts/check-packages.sh
 }
 
-tools[containers]="root coredns debian-postgres debian-python3 docker jq kubernetes openssl
+tools[containers]="root coredns debian-postgres debian-python3 docker jq kubernetes node openssl
   podman prometheus-2.34 python3 shasum umoci"
 build_containers() { step "containers: build" scripts/test-containers.sh build image; }
 test_containers() {

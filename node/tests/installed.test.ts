@@ -1,0 +1,209 @@
+// The installed package on one host, with a real agent.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import {
+  copyFileSync,
+  mkdtempDisposableSync,
+  readFileSync,
+  readdirSync,
+  writeFileSync,
+} from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+
+import { buildSync } from "esbuild";
+
+import { Child, type Options, eventually, run, setting, startAgent } from "./support/processes.ts";
+
+const APP = setting("WEFT_APP");
+const TOKEN = "0123456789abcdef";
+const CACHED = { values: [1, 1, 2, 2] };
+
+const node = (args: string[], options: Options): Child =>
+  new Child([process.execPath, ...args], { cwd: APP, ...options });
+
+/** Expects the script to cache. A first call bypasses the cache if the machine is very busy. */
+function assertCaches(args: string[], options: Options): Promise<void> {
+  return eventually(async () => {
+    const script = node(args, options);
+    assert.deepEqual([JSON.parse(await script.output()), script.stderr], [CACHED, ""]);
+  });
+}
+
+/** Expects the script to run its loaders, to warn once, and to be unable to invalidate. */
+function assertRefused(options: Options, problem: RegExp): Promise<void> {
+  return eventually(async () => {
+    const script = node(["script.ts"], options);
+    const { values, error } = JSON.parse(await script.output()) as { values: []; error: string };
+    assert.deepEqual(values, [1, 2, 3, 4]);
+    assert.match(error, /the write was not run/);
+    assert.match(error, problem);
+    assert.equal(script.stderr.match(/WeftWarning: not caching/g)?.length, 1, script.stderr);
+    assert.match(script.stderr, problem);
+  });
+}
+
+test("the package has one dependency, no native code, and the workspace's version", () => {
+  const root = join(APP, "node_modules/weft-mesh");
+  assert.deepEqual(readdirSync(root), [
+    "LICENSE-APACHE",
+    "LICENSE-MIT",
+    "README.md",
+    "dist",
+    "package.json",
+  ]);
+  const { version, dependencies } = JSON.parse(
+    readFileSync(join(root, "package.json"), "utf8"),
+  ) as {
+    version: string;
+    dependencies: object;
+  };
+  assert.deepEqual(Object.keys(dependencies), ["lru-cache"]);
+  assert.ok(
+    readFileSync(`${import.meta.dirname}/../../Cargo.toml`, "utf8").includes(
+      `\nversion = "${version}"`,
+    ),
+  );
+});
+
+test("a script works as an ES module, as CommonJS and bundled, and ends by itself", async () => {
+  await using agent = await startAgent();
+  const env = { WEFT_AGENT: agent.address };
+  copyFileSync(join(APP, "script.ts"), join(APP, "module.mts"));
+  copyFileSync(join(APP, "script.ts"), join(APP, "common.cts"));
+  const tsc = `${import.meta.dirname}/../node_modules/.bin/tsc`;
+  await run([tsc, "--strict", "--module", "node16", "module.mts", "common.cts"], { cwd: APP });
+  await assertCaches(["module.mjs"], { env });
+  await assertCaches(["common.cjs"], { env });
+  await assertCaches(["--no-require-module", "common.cjs"], { env });
+
+  using elsewhere = mkdtempDisposableSync(join(tmpdir(), "weft-"));
+  for (const [format, name] of [
+    ["esm", "server.mjs"],
+    ["cjs", "server.cjs"],
+  ] as const) {
+    const outfile = join(elsewhere.path, name);
+    buildSync({
+      entryPoints: [join(APP, "script.ts")],
+      outfile,
+      format,
+      bundle: true,
+      minify: true,
+      platform: "node",
+    });
+    await assertCaches([outfile], { env, cwd: elsewhere.path });
+  }
+});
+
+test("the examples of the README and the guide run", async () => {
+  await using agent = await startAgent();
+  const prelude = `
+    type User = { name: string };
+    const [id, team, name] = [42, 7, "Ada"];
+    const db = { user: async () => ({ name }), rename: async () => 0, move: async () => 0 };`;
+  for (const page of ["README.md", "node/README.md", "docs/guide/node.md"]) {
+    const text = readFileSync(`${import.meta.dirname}/../../${page}`, "utf8");
+    const blocks = Array.from(text.matchAll(/```ts\n(.*?)```/gs), ([, code]) => code);
+    assert.match(blocks.join(), /getOrLoad/, page);
+    writeFileSync(join(APP, "page.ts"), [prelude, ...blocks].join("\n"));
+    await node(["page.ts"], { env: { WEFT_AGENT: agent.address } }).output();
+  }
+});
+
+test("without a live agent, calls run their loaders and invalidations reject", async () => {
+  await using agent = await startAgent();
+  const env = { WEFT_AGENT: agent.address };
+  agent.signal("SIGSTOP");
+  await assertRefused({ env }, /the agent at [\d.:]+ is silent/);
+  await agent.stop();
+  await assertRefused({ env }, /no agent is reachable at [\d.:]+; start `weft agent`/);
+});
+
+test("an agent that has not joined lets no client cache or invalidate", async () => {
+  await using first = await startAgent();
+  await first.stop();
+  // An agent opens its interface before it is ready.
+  const flags = ["--bind", "127.0.0.1:0", "--http", first.address, "--min-members", "2"];
+  await using agent = new Child([setting("WEFT"), "agent", ...flags]);
+  await assertRefused({ env: { WEFT_AGENT: first.address } }, /not ready: 1 of 2 required/);
+  assert.equal(agent.process.exitCode, null);
+});
+
+test("a token reaches the agent over TCP, and a wrong one is explained", async () => {
+  await using agent = await startAgent({ env: { WEFT_HTTP_TOKEN: TOKEN } });
+  const WEFT_AGENT = agent.address;
+  writeFileSync(join(APP, "token"), `${TOKEN}\n`);
+  await assertCaches(["script.ts"], { env: { WEFT_AGENT, WEFT_HTTP_TOKEN_FILE: "token" } });
+  await assertRefused({ env: { WEFT_AGENT, WEFT_HTTP_TOKEN: `${TOKEN}0` } }, /does not match/);
+});
+
+test("a socket that does not belong to an agent is sent nothing", async () => {
+  await using agent = await startAgent();
+  await agent.stop();
+  let [connections, received] = [0, ""];
+  await using server = createServer((socket) => {
+    connections++;
+    socket.on("data", (data) => (received += String(data)));
+  });
+  await once(server.listen(`\0weft/${agent.address}`), "listening");
+  await assertRefused({ env: { WEFT_AGENT: agent.address } }, /does not belong to this user/);
+  assert.deepEqual([connections > 0, received], [true, ""]);
+});
+
+test("another local user gains no access without the token (needs root)", async () => {
+  await using agent = await startAgent();
+  const env = { WEFT_AGENT: agent.address };
+  // The interpreter may be in a directory that only root can enter.
+  copyFileSync(process.execPath, join(APP, "node"));
+  const asNobody = (...args: string[]): Promise<string> =>
+    run(["./node", ...args], { cwd: APP, env, uid: 65_534 });
+  assert.match(await asNobody("script.ts"), /\[1,2,3,4\].*does not belong to this user/);
+  for (const target of [
+    `socketPath: "\\0weft/${agent.address}"`,
+    `port: ${agent.address.split(":")[1]}`,
+  ]) {
+    const options = `{ ${target}, host: "127.0.0.1", path: "/v1/caches/events?namespaces=users" }`;
+    const request = `require("http").get(${options}, (it) => console.log(it.resume().statusCode))`;
+    assert.equal(await asNobody("--eval", request), "401");
+  }
+});
+
+test("under node:cluster, every worker sees a write once it has returned", async () => {
+  await using agent = await startAgent();
+  const output = await node(["cluster.ts"], { env: { WEFT_AGENT: agent.address } }).output();
+  const { stale, hits } = JSON.parse(output) as { stale: number; hits: number };
+  assert.equal(stale, 0);
+  assert.ok(hits > 400, output);
+});
+
+test("an agent serves 256 workers beside a stalled one, and refuses those beyond its limit", async () => {
+  await using agent = await startAgent();
+  const env = { WEFT_AGENT: agent.address };
+  const assertAll = (crowd: Child, line: string, value: string): Promise<void> =>
+    eventually(async () =>
+      assert.deepEqual(await crowd.ask(line), { values: [value], problems: [] }),
+    );
+  await using stalled = node(["crowd.ts", "1"], { env });
+  await assertAll(stalled, "old", "old");
+  await assertAll(stalled, "unused", "old");
+  stalled.signal("SIGSTOP");
+  // More than the stalled worker's socket can hold.
+  const keys = Array.from({ length: 16 }, (_, key) => `${key}`.padEnd(60_000, "-"));
+  await run([setting("WEFT"), "invalidate", "--namespace", "crowd", ...keys], { env });
+
+  await using crowd = node(["crowd.ts", "256"], { env });
+  await assertAll(crowd, "old", "old");
+  await assertAll(crowd, "unused", "old");
+  await assertAll(crowd, "invalidate", "invalidate");
+  stalled.signal("SIGCONT");
+  assert.deepEqual((await stalled.ask<{ values: string[] }>("new")).values, ["new"]);
+
+  await using excess = node(["crowd.ts", "256"], { env });
+  await eventually(async () => {
+    const { problems } = await excess.ask<{ problems: string[] }>("any");
+    assert.match(problems.join("\n"), /^.*limit of 512 client processes; run fewer workers.*$/);
+  });
+});
