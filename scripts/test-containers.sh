@@ -5,7 +5,7 @@
 #
 #   scripts/test-containers.sh [OPTION...] [STEP...]   by default all steps
 #
-#   build        builds the example's agent, Rust service and wheel, without optimisation
+#   build        builds the example's agent, Rust service, wheel and npm package, without optimisation
 #   kubernetes   its manifests, on a cluster of three nodes
 #   compose      its Compose file, on Docker
 #   ipv6         plain processes, on hosts that have only IPv6 and a seed with only AAAA records
@@ -31,6 +31,7 @@ cd "$(dirname "$0")/.."
 source scripts/lib/build.sh
 source scripts/lib/steps.sh
 source scripts/lib/python.sh
+source scripts/lib/node.sh
 
 artifacts=target/containers/artifacts
 packaged=target/containers/packaged
@@ -55,6 +56,9 @@ build() {
     --constraint python/tests/requirements.txt --requirement examples/containers/python/requirements.txt pip
   pip --python "$python" install --quiet --no-index --find-links "$artifacts/wheels" --root-user-action ignore \
     --target "$artifacts/packages" --requirement examples/containers/python/requirements.txt weft-mesh
+  cp "$(command -v node)" "$artifacts"
+  cp -R examples/containers/node "$artifacts/app"
+  npm install --prefix "$artifacts/app" --no-audit --no-fund --loglevel error "$(scripts/npm-package.sh "$artifacts")"
 }
 
 image() {

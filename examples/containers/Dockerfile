@@ -1,4 +1,4 @@
-# Builds the images `rust`, `python` and `agent`. The context is the root of the checkout:
+# Builds the images `rust`, `python`, `node` and `agent`. The context is the root of the checkout:
 #
 #   docker build --file examples/containers/Dockerfile --target rust --tag shop-rust:1 .
 
@@ -14,6 +14,14 @@ COPY . .
 RUN cargo build --release --locked --package weft-agent --package weft-example-shop
 RUN pip install --prefix /packages ./python --requirement examples/containers/python/requirements.txt
 
+FROM node:26-bookworm-slim AS node-build
+COPY js /src/js
+COPY node /src/node
+RUN cd /src/node && npm ci && npm pack
+WORKDIR /app
+COPY examples/containers/node ./
+RUN npm install /src/node/weft-mesh-*.tgz
+
 # The users are numeric, so that Kubernetes can verify `runAsNonRoot`. The commands have no shell,
 # so that SIGTERM reaches them.
 FROM debian:bookworm-slim AS rust
@@ -27,6 +35,13 @@ WORKDIR /app
 COPY examples/containers/python/*.py ./
 USER 65532:65532
 CMD ["gunicorn"]
+
+FROM node:26-bookworm-slim AS node
+COPY --from=build /src/target/release/weft /usr/local/bin/
+COPY --from=node-build /app /app
+WORKDIR /app
+USER 65532:65532
+CMD ["node", "with-agent.ts"]
 
 FROM debian:bookworm-slim AS agent
 COPY --from=build /src/target/release/weft /usr/local/bin/

@@ -39,6 +39,12 @@ services:
     image: shop-python:1
     build: {context: ../.., dockerfile: examples/containers/Dockerfile, target: python}
 
+  # Each replica starts its own agent.
+  node:
+    <<: *service
+    image: shop-node:1
+    build: {context: ../.., dockerfile: examples/containers/Dockerfile, target: node}
+
   # Only for diagnosis and `weft invalidate`. The services do not need it.
   agent:
     <<: *peer

@@ -11,7 +11,7 @@ from abc import abstractmethod
 from dataclasses import dataclass
 
 import images
-from load import SERVICES, Load, connect, request
+from load import Load, connect, request
 from sandbox import (
     ARTIFACTS,
     DEADLINE_S,
@@ -26,7 +26,7 @@ from sandbox import (
     wait_until,
     write,
 )
-from scenario import PROGRAMS, REPLICAS, Platform
+from scenario import REPLICAS, Platform
 
 USER = 999
 AS_USER = ("setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups")
@@ -45,6 +45,9 @@ class Replica:
 
 
 class Hosts(Platform):
+    # These platforms test how peers find each other, which for Node.js is up to an agent.
+    services = ("rust", "python")
+
     def __init__(self, prefix: str, discovery: str) -> None:
         """Each address is `prefix` and a number. `discovery` is the variable that finds peers."""
         self._prefix, self._numbers = prefix, itertools.count(2)
@@ -67,15 +70,15 @@ class Hosts(Platform):
         """Is called whenever hosts have come or gone."""
 
     def start(self, number: int) -> str:
-        self._add([*SERVICES * REPLICAS, "agent"])
+        self._add([*self.services * REPLICAS, "agent"])
         return ""
 
     def stop(self) -> None:
         self._remove(self.running)
 
     def scale(self, replicas: int) -> None:
-        self._add([it for it in SERVICES for _ in range(len(self._of(it)), replicas)])
-        self._remove([replica for it in SERVICES for replica in self._of(it)[replicas:]])
+        self._add([it for it in self.services for _ in range(len(self._of(it)), replicas)])
+        self._remove([replica for it in self.services for replica in self._of(it)[replicas:]])
 
     def roll(self, *programs: str) -> None:
         for old in zip(*map(self._of, programs), strict=True):
@@ -85,9 +88,9 @@ class Hosts(Platform):
     def replace_all(self, load: Load) -> None:
         """As when Kubernetes replaces pods, some start before the old ones end, and some after."""
         old = self.running
-        self._add(list(PROGRAMS))
+        self._add([*self.services, "agent"])
         self._remove(old)
-        self._add([*SERVICES * (REPLICAS - 1)])
+        self._add([*self.services * (REPLICAS - 1)])
 
     def replicas(self, service: str) -> list[str]:
         return [replica.host.address for replica in self._of(service)]

@@ -1,7 +1,7 @@
 """Builds the example's images with its Dockerfile, from stand-ins for the images of a registry.
 
-The stand-ins have the host's Debian programs, whatever version their tags name. In them, `cargo`
-and the build of the wheel only hand over the unoptimised artifacts that the suite has built.
+The stand-ins have the host's Debian programs, whatever version their tags name. In them, `cargo`,
+`npm` and the build of the wheel only hand over the unoptimised artifacts that the suite has built.
 """
 
 import hashlib
@@ -45,6 +45,14 @@ for argument; do
     weft-example-shop) cp /usr/local/cargo/built/shop target/release ;;
   esac
 done
+"""
+NPM = """#!/bin/sh -e
+case $1 in
+  ci) [ -f package-lock.json ] && [ ! -e node_modules ] ;;
+  pack) [ -f ../js/src/follow.ts ] && : > weft-mesh-0.tgz ;;
+  install) [ -f "$2" ] && [ -f package.json ] && cp -R /built/node_modules . ;;
+  *) exit 1 ;;
+esac
 """
 PIP = """#!/usr/bin/python3
 import glob, os, runpy, sys
@@ -177,6 +185,12 @@ def _build_stand_ins() -> None:
     for name in ("weft", "shop"):
         shutil.copy(ARTIFACTS / name, cargo / "built")
 
+    node = context / "node"
+    _copy(node, _libraries([ARTIFACTS / "node"]))
+    write(node / "usr/local/bin/npm", NPM, 0o755)
+    shutil.copy(ARTIFACTS / "node", node / "usr/local/bin")
+    shutil.copytree(ARTIFACTS / "app/node_modules", node / "built/node_modules")
+
     bin_dir = postgres_programs()
     names = ("createdb", "initdb", "pg_ctl", "pg_isready", "postgres", "psql")
     files = [bin_dir / name for name in names]
@@ -203,6 +217,8 @@ def _build_stand_ins() -> None:
             COPY python /
             FROM python AS python-build
             COPY python-build /
+            FROM debian AS node
+            COPY node /
             FROM debian AS postgres
             COPY postgres /
             RUN mkdir -m 1777 -p /var/run/postgresql /var/lib/postgresql/data
@@ -212,7 +228,7 @@ def _build_stand_ins() -> None:
             ENTRYPOINT ["/entrypoint"]
         """,
     )
-    for name in ("debian", "pause", "rust", "python", "python-build", "postgres"):
+    for name in ("debian", "pause", "rust", "python", "python-build", "node", "postgres"):
         tag = PAUSE if name == "pause" else f"stand-in-{name}"
         _build(context / "Dockerfile", context, name, tag)
 

@@ -1,4 +1,4 @@
-"""Continuous reads and writes through both services, and the checker of their staleness."""
+"""Continuous reads and writes through all services, and the checker of their staleness."""
 
 import bisect
 import http.client
@@ -16,15 +16,15 @@ from typing import Any
 
 from sandbox import CheckError, wait_until
 
-SERVICES = ("rust", "python")
+SERVICES = ("rust", "python", "node")
 STALE_S_MAX = 1.0
 
 # A later write repairs a lost invalidation, and would hide it if it came within the limit. With
 # these figures, each item is written every 2.5 s, and each process reads it about twice a second.
 ITEMS = ("tea", "coffee", "cocoa", "milk", "juice")
-WRITE_EVERY_S = 1.0
+WRITE_EVERY_S = 0.5  # by one of the services
 READERS = 2
-READ_EVERY_S = {"rust": 0.06, "python": 0.035}
+READ_EVERY_S = {"rust": 0.06, "python": 0.035, "node": 0.06}
 CONNECT_S_MAX = 3.0
 # Packets to a removed replica get no answer, and a client that waits for one checks nothing.
 ATTEMPT_S_MAX = 0.5
@@ -122,12 +122,13 @@ def operate(
 class Load:
     """Sends each request on a new connection, to a random one of `targets(service)`."""
 
-    def __init__(self, targets: Callable[[str], list[str]]) -> None:
+    def __init__(self, services: tuple[str, ...], targets: Callable[[str], list[str]]) -> None:
         self.history = History()
+        self._services = services
         self._targets = targets
         self._items = itertools.cycle(ITEMS)
         self._stopped, self._hurried = threading.Event(), threading.Event()
-        for service in SERVICES:
+        for service in services:
             for _ in range(READERS):
                 threading.Thread(target=self._read, args=[service], daemon=True).start()
             threading.Thread(target=self._write, args=[service], daemon=True).start()
@@ -150,7 +151,7 @@ class Load:
             return all(
                 sum(operation.service == service for operation in done[mark:]) >= count
                 for done, mark, count in marks
-                for service in SERVICES
+                for service in self._services
             )
 
         wait_until(f"{reads} reads and {writes} writes of each service", is_done, 90, every=0.05)
@@ -164,11 +165,11 @@ class Load:
         with self._hurrying():
             self.wait_for(reads=20 * processes)
             mark = len(self.history.reads)
-            for service in SERVICES:
+            for service in self._services:
                 self._send(service, "POST", next(self._items))
                 self.wait_for(reads=25 * processes)
             reads = self.history.reads[mark:]
-        return {service: hit_ratio(reads, service) for service in SERVICES}
+        return {service: hit_ratio(reads, service) for service in self._services}
 
     @contextmanager
     def _hurrying(self) -> Iterator[None]:
@@ -183,7 +184,7 @@ class Load:
             self._send(service, "GET", random.choice(ITEMS))
 
     def _write(self, service: str) -> None:
-        while not self._stopped.wait(WRITE_EVERY_S):
+        while not self._stopped.wait(WRITE_EVERY_S * len(self._services)):
             if not self._hurried.is_set():
                 self._send(service, "POST", next(self._items))
 

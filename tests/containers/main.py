@@ -91,6 +91,7 @@ def image_inputs() -> str:
     """Returns a digest of the files that the images are built from."""
     files = [ROOT / file for file in tracked("examples/containers")] + [Path(images.__file__)]
     files += [WORK / "artifacts/weft", WORK / "artifacts/shop", *WORK.glob("artifacts/wheels/*")]
+    files += WORK.glob("artifacts/weft-mesh-*.tgz")
     digest = hashlib.sha256()
     for file in sorted(files):
         digest.update(file.read_bytes())

@@ -27,7 +27,7 @@ from sandbox import LOGS, CheckError, attempt, run, wait_until
 
 PROGRAMS = (*SERVICES, "agent")
 REPLICAS = 3
-PROCESSES = {"rust": 1, "python": 2}
+PROCESSES = {"rust": 1, "python": 2, "node": 1}
 HIT_RATIO_MIN = 0.9
 # From when the replicas run: a cached DNS answer lasts 30 s, and may just have been renewed.
 MEET_S_MAX = 90.0
@@ -40,18 +40,19 @@ class Platform(ABC):
 
     #: Whether a load balancer hides graceful changes, so that no request may fail.
     has_load_balancer = False
+    services: tuple[str, ...] = SERVICES
 
     @abstractmethod
     def start(self, number: int) -> str:
-        """Starts both services and the agent at once. Returns a note on the circumstances."""
+        """Starts all services and the agent at once. Returns a note on the circumstances."""
 
     @abstractmethod
     def stop(self) -> None:
-        """Stops and removes both services and the agent."""
+        """Stops and removes all services and the agent."""
 
     @abstractmethod
     def scale(self, replicas: int) -> None:
-        """Resizes both services."""
+        """Resizes all services."""
 
     @abstractmethod
     def roll(self, *programs: str) -> None:
@@ -59,7 +60,7 @@ class Platform(ABC):
 
     @abstractmethod
     def replace_all(self, load: Load) -> None:
-        """Replaces the replicas of both services and the agent at once."""
+        """Replaces the replicas of all services and the agent at once."""
 
     @abstractmethod
     def replicas(self, service: str) -> list[str]:
@@ -100,7 +101,7 @@ def is_healthy(report: Any) -> bool:
 class Scenario:
     def __init__(self, platform: Platform) -> None:
         self.platform = platform
-        self.load = Load(platform.targets)
+        self.load = Load(platform.services, platform.targets)
         self.total = History()
         self.failures: list[str] = []
         self.size = REPLICAS
@@ -114,7 +115,7 @@ class Scenario:
                 notes.append(platform.start(number))
         self.check_invalidation()
         with self.step("rolling update", is_seamless=True):
-            platform.roll(*SERVICES)
+            platform.roll(*platform.services)
         with self.step("rolling update of the agent", is_seamless=True):
             platform.roll("agent")
         for self.size in (5, 1, REPLICAS):
@@ -161,7 +162,7 @@ class Scenario:
 
     def describe(self, history: History) -> str:
         ages = [age for age, _ in staleness(history.reads, self.total.writes)]
-        ratios = " and ".join(f"{hit_ratio(history.reads, it):.0%}" for it in SERVICES)
+        ratios = " and ".join(f"{hit_ratio(history.reads, it):.0%}" for it in self.platform.services)
         return (
             f"{len(history.writes)} writes, {len(ages)} reads, {ratios} hits, "
             f"stalest {max(ages, default=0):.3f} s"
@@ -188,8 +189,8 @@ class Scenario:
             self.fail(f"{name}: {count} requests got no response, such as {first}")
 
     def connections(self) -> Iterator[tuple[str, HTTPConnection]]:
-        """Yields a connection to each process of both services."""
-        for service in SERVICES:
+        """Yields a connection to each process of all services."""
+        for service in self.platform.services:
             addresses = self.platform.replicas(service)
             if len(addresses) != self.size:
                 raise CheckError(f"{service} has the replicas {addresses}, instead of {self.size}")
@@ -200,7 +201,7 @@ class Scenario:
                 yield from ((service, connection) for connection in reversed(opened))
 
     def process_count(self) -> int:
-        return self.size * sum(PROCESSES.values())
+        return self.size * sum(PROCESSES[it] for it in self.platform.services)
 
     def health(self) -> list[Any]:
         reports = [request(it, "GET", "/health") for _, it in self.connections()]
@@ -271,8 +272,8 @@ class Scenario:
         print("a write that bypasses Weft is stale everywhere, until `weft invalidate` repairs it")
 
     def check_shutdown(self) -> None:
-        """Stops both services while a write of each waits for a lock."""
-        platform = self.platform
+        """Stops all services while a write of each waits for a lock."""
+        platform, count = self.platform, len(self.platform.services)
         command = [str(argument) for argument in platform.psql()]
         pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL}
 
@@ -285,16 +286,17 @@ class Scenario:
             wait_until("the lock", lambda: has_locks("AND granted AND mode = 'ShareLock'", 1))
             writes = [
                 pool.submit(operate, connect(platform.replicas(it)[0]), it, "POST", "last")
-                for it in SERVICES
+                for it in self.platform.services
             ]
-            wait_until("two blocked writes", lambda: has_locks("AND NOT granted", 2), 20)
+            wait_until("blocked writes", lambda: has_locks("AND NOT granted", count), 20)
             stopping = pool.submit(platform.scale, 0)
-            # The agent, and the two processes that have a request.
-            wait_until("idle peers to leave", lambda: len(self.members("alive")) == 3, 20, 0.5)
+            # The agent, and the processes that have a request.
+            busy = count + 1
+            wait_until("idle peers to leave", lambda: len(self.members("alive")) == busy, 20, 0.5)
         stopping.result()
-        if sorted(write.result().likes for write in writes) != [1, 2]:
+        if sorted(write.result().likes for write in writes) != list(range(1, count + 1)):
             self.fail("the writes in flight were not completed")
         wait_until("all to leave", lambda: len(self.members("alive", "suspect")) == 1, 20)
         if crashed := self.members("down"):
             self.fail(f"shutdown: {crashed} did not leave")
-        print("on SIGTERM, both services finish their requests and then leave")
+        print("on SIGTERM, all services finish their requests and then leave")

@@ -129,6 +129,75 @@ spec:
         - name: weft
           secret: {secretName: weft}
 ---
+apiVersion: v1
+kind: Service
+metadata:
+  name: node
+spec:
+  selector: {app: node}
+  ports:
+    - port: 8000
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: node
+spec:
+  replicas: 3
+  selector:
+    matchLabels: {app: node}
+  template:
+    metadata:
+      labels: {app: node, mesh: shop}
+    spec:
+      enableServiceLinks: false
+      initContainers:
+        # A sidecar, which stops after the service. Both have the same user, so they need no token.
+        - name: agent
+          image: shop-agent:1
+          restartPolicy: Always
+          envFrom:
+            - configMapRef: {name: shop}
+          volumeMounts:
+            - {name: weft, mountPath: /etc/weft, readOnly: true}
+          resources:
+            requests: {cpu: 50m, memory: 128Mi}
+          securityContext:
+            runAsNonRoot: true
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: node
+          image: shop-node:1
+          command: [node, shop.ts]
+          envFrom:
+            - configMapRef: {name: shop}
+          env:
+            - name: PGPASSWORD
+              valueFrom:
+                secretKeyRef: {name: postgres, key: password}
+          readinessProbe:
+            httpGet: {path: /health, port: 8000}
+            periodSeconds: 2
+            timeoutSeconds: 5
+          lifecycle:
+            # Delays SIGTERM until the Service has stopped sending new requests.
+            preStop:
+              sleep: {seconds: 5}
+          resources:
+            requests: {cpu: 50m, memory: 128Mi}
+          securityContext:
+            runAsNonRoot: true
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - name: weft
+          secret: {secretName: weft}
+---
 # Only for diagnosis and `weft invalidate`. The services do not need it.
 apiVersion: apps/v1
 kind: Deployment
