@@ -4,42 +4,30 @@ use std::collections::BTreeSet;
 
 use super::Mesh;
 use crate::tree::CollectTree as _;
-use crate::view::{Member, View};
+use crate::view::Member;
 
 impl Mesh {
-    /// Returns whether a member on another host is live. Not part of the public API.
+    /// Returns why this peer keeps emptying its caches, with the remedy, if it has not joined. Not
+    /// part of the public API.
     #[doc(hidden)]
     #[must_use]
-    pub fn reaches_other_hosts(&self) -> bool {
-        self.view().is_some_and(|view| elsewhere(&view).any(|member| member.state.is_live()))
+    pub fn probation(&self) -> Option<String> {
+        let view = self.view().filter(|view| view.is_on_probation)?;
+        let unlisted = "no seed is a member; start a seed, or wait until DNS lists the new peers";
+        Some(view.silence.clone().unwrap_or_else(|| unlisted.to_owned()))
     }
 
-    /// Returns why others are probably writing beyond this peer's reach, with the remedy. Not part
-    /// of the public API.
+    /// Returns the number of other hosts whose peers are down and not forgotten, or `None` if a
+    /// member on another host is live. Not part of the public API.
     #[doc(hidden)]
     #[must_use]
-    pub fn cut_off(&self) -> Option<String> {
-        let view = self.view()?;
-        if view.is_on_probation {
-            let unlisted =
-                "no seed is a member; start a seed, or wait until DNS lists the new peers";
-            return Some(view.silence.clone().unwrap_or_else(|| unlisted.to_owned()));
-        }
-        let is_absent = |member: &&Member| view.absent.values().any(|name| *name == member.name);
-        let lost: BTreeSet<_> =
-            elsewhere(&view).filter(is_absent).map(|member| member.addr.ip()).collect_tree();
-        // The survivor of two hosts must carry on, and cannot tell a crash from a partition.
-        (lost.len() > 1 && !self.reaches_other_hosts()).then(|| {
-            "all other hosts are unreachable; restore the network, or run `weft forget` for peers \
-             that are gone"
-                .to_owned()
-        })
+    pub fn lost_hosts(&self) -> Option<usize> {
+        let Some(view) = self.view() else { return Some(0) };
+        let is_elsewhere = |it: &&Member| !it.is_self && it.addr.ip() != view.status.addr.ip();
+        let elsewhere = || view.members.iter().filter(is_elsewhere);
+        let is_absent = |it: &&Member| view.absent.values().any(|name| *name == it.name);
+        let lost = || elsewhere().filter(is_absent).map(|member| member.addr.ip());
+        (!elsewhere().any(|member| member.state.is_live()))
+            .then(|| lost().collect_tree::<BTreeSet<_>>().len())
     }
-}
-
-/// Returns the members on other hosts.
-fn elsewhere(view: &View) -> impl Iterator<Item = &Member> {
-    view.members
-        .iter()
-        .filter(|member| !member.is_self && member.addr.ip() != view.status.addr.ip())
 }

@@ -25,8 +25,8 @@ pub(super) fn start(config: &AgentConfig, mesh: &Mesh) {
     tokio::spawn(super::source_review::run(mesh.clone(), namespaces.map(str::to_owned).collect()));
     if mesh.status().findings.iter().any(|finding| finding.code == code::ALONE) {
         warn!(
-            "database changes reach no cache until an application joins this agent; for Python \
-             workers without settings, run `python -m weft_mesh follow FILE` instead"
+            "database changes reach no cache until an application joins or connects to this agent; \
+             for Python workers without settings, run `python -m weft_mesh follow FILE` instead"
         );
     }
 }

@@ -54,6 +54,10 @@ impl ClientCaches {
         }
     }
 
+    pub(super) fn open_streams(&self) -> usize {
+        self.streams_max - self.slots.available_permits()
+    }
+
     fn take_slot(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
             let remedy = if self.streams_max < CACHE_STREAMS_MAX {
@@ -73,7 +77,7 @@ impl ClientCaches {
         let verdict = self.standing.verdict(admin).await;
         // The cause is a finding already.
         let refuse = |problem| Err(ApiError::unavailable(problem).unreported());
-        verdict.problem.filter(|_| !verdict.reaches_other_hosts).map_or(Ok(()), refuse)
+        verdict.problem.filter(|_| !verdict.may_publish).map_or(Ok(()), refuse)
     }
 
     /// Waits until everything that `mesh` has published would survive its crash, if it has another

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::Instant;
+use weft::Mesh;
 
 use crate::http::limits::HORIZON_AGE_MAX;
 use crate::http::state::Admin;
@@ -14,11 +15,12 @@ pub(super) const VERDICT_LIFETIME: Duration = Duration::from_millis(250);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The peer's state, as far as clients depend on it.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Verdict {
     /// Why clients must not cache, with the remedy.
     pub(super) problem: Option<String>,
-    pub(super) reaches_other_hosts: bool,
+    /// Whether clients may publish in spite of that.
+    pub(super) may_publish: bool,
 }
 
 /// The latest verdict.
@@ -45,26 +47,34 @@ impl Standing {
         // After a suspension, the peer must catch up before clients use their entries again.
         let horizon_age_max = HORIZON_AGE_MAX.min(at - continuous_since + SILENCE_MAX);
         let verdict = if is_responsive {
-            let reaches_other_hosts = admin.mesh.reaches_other_hosts();
-            Verdict { problem: problem(admin, horizon_age_max), reaches_other_hosts }
+            judge(&admin.mesh, horizon_age_max)
         } else {
             let problem = "the agent is stopping or starved of CPU time; see its log".to_owned();
-            Verdict { problem: Some(problem), reaches_other_hosts: false }
+            Verdict { problem: Some(problem), may_publish: false }
         };
         last.insert(Checked { verdict, at, continuous_since }).verdict.clone()
     }
 }
 
-fn problem(Admin { mesh, .. }: &Admin, horizon_age_max: Duration) -> Option<String> {
-    if let Some(reason) = mesh.gates().into_iter().find_map(|gate| gate.reason) {
-        return Some(format!("the agent is not ready: {reason}; see `weft doctor`"));
-    }
-    if let Some(cause) = mesh.cut_off() {
-        return Some(format!("the agent is cut off: {cause}"));
-    }
-    let horizon = mesh.horizon();
-    horizon.age.filter(|&age| age > horizon_age_max).map(|_| {
+fn judge(mesh: &Mesh, horizon_age_max: Duration) -> Verdict {
+    let (lost_hosts, horizon) = (mesh.lost_hosts(), mesh.horizon());
+    let mut may_publish = lost_hosts.is_none();
+    let problem = if let Some(reason) = mesh.gates().into_iter().find_map(|gate| gate.reason) {
+        format!("the agent is not ready: {reason}; see `weft doctor`")
+    } else if let Some(cause) = mesh.probation() {
+        format!("the agent is cut off: {cause}")
+    } else if let Some(lost @ 1..) = lost_hosts {
+        // The survivor of two hosts must keep writing. If the other runs, its clients do not cache.
+        may_publish = lost == 1;
+        "the agent is cut off: all other hosts are unreachable; restore the network, or run `weft \
+         forget` for peers that are gone"
+            .to_owned()
+    } else if horizon.age.is_some_and(|age| age > horizon_age_max) {
+        may_publish = true;
         let peer = horizon.held_back_by.as_deref().unwrap_or("other peers");
         format!("the agent may be missing invalidations of {peer}; see `weft doctor`")
-    })
+    } else {
+        return Verdict { problem: None, may_publish: true };
+    };
+    Verdict { problem: Some(problem), may_publish }
 }

@@ -25,6 +25,6 @@ pub(super) async fn check(
     let Query(ConsumersQuery { namespace }) =
         query.map_err(|error| ApiError::bad_request(error.body_text()))?;
     Namespace::new(&namespace).map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let unused = admin.consumers.is_unused(&admin.mesh, &namespace).await;
+    let unused = admin.consumers.is_unused(&admin, &namespace).await;
     Ok(Json(ConsumersResponse { schema: SCHEMA, unused }))
 }

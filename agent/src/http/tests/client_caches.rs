@@ -123,6 +123,17 @@ fn cache_events_reject_invalid_namespaces() {
 }
 
 #[test]
+fn cache_stream_uses_only_its_own_namespaces() {
+    let server = Server::start();
+    let _client = Client::caught_up(&server);
+    let is_unused =
+        |name| server.get(&format!("/v1/consumers?namespace={name}")).1["unused"] == true;
+    assert!(!is_unused("users"));
+    // A search that reaches its time limit counts as a use, and is remembered.
+    assert!(["a", "b", "c"].into_iter().any(is_unused));
+}
+
+#[test]
 fn confirmed_invalidation_is_sent_to_clients_before_its_response() {
     let server = Server::start();
     let mut clients = [(); 4].map(|()| Client::caught_up(&server));
