@@ -1,4 +1,4 @@
-// The reads and writes of a cache. docs/reference/client-protocol.md has the rules that they follow.
+// The public methods of a cache. docs/reference/client-protocol.md has the rules that they follow.
 
 import { ALL, type Change } from "./changes.ts";
 import { Entries } from "./entries.ts";
@@ -7,17 +7,14 @@ import type { Outbox } from "./outbox.ts";
 import { later } from "./schedule.ts";
 import type { Subscriber, Subscription } from "./subscription.ts";
 import type { Cache, Key, Stats, TagOptions } from "./types.ts";
-import { isWriting, whileWriting } from "./writing.ts";
-
-/** The seconds from a failed write to each further invalidation, as in Rust. */
-const DOUBT_ROUNDS = [1, 2, 4, 8, 16, 34, 36];
+import { Writer, currentWrite } from "./writer.ts";
 
 export class CoherentCache<V> implements Cache<V> {
   readonly #ttl: number;
   readonly #entries: Entries<V>;
   readonly #subscription: Subscription;
   readonly #subscriber: Subscriber;
-  readonly #outbox: Outbox;
+  readonly #writer: Writer;
   /** `undefined` once the cache is closed. */
   #onClose: (() => unknown) | undefined;
   #hits = 0;
@@ -34,7 +31,6 @@ export class CoherentCache<V> implements Cache<V> {
     this.#ttl = ttl;
     this.#entries = new Entries(capacity);
     this.#subscription = subscription;
-    this.#outbox = outbox;
     this.#onClose = onClose;
     this.#subscriber = subscription.add(name, (changes) => {
       this.#remove(changes);
@@ -42,17 +38,18 @@ export class CoherentCache<V> implements Cache<V> {
         later(repeatAfter, this.#remove, changes);
       }
     });
+    this.#writer = new Writer(outbox, this.#subscriber.apply);
   }
 
   getOrLoad(key: Key, loader: () => V | PromiseLike<V>, options?: TagOptions): Promise<V> {
     const text = input.uncheckedText(key);
     const entry = text === undefined ? undefined : this.#entries.stored.get(text);
-    if (entry !== undefined && !isWriting()) {
+    if (entry !== undefined && !currentWrite()) {
       // A timer could not end the hits of a process that was suspended, or that never yields.
       const now = performance.now();
       if (now < this.#subscriber.liveUntil && now < entry.expiresAt) {
         this.#hits++;
-        return entry.value;
+        return entry.promise;
       }
     }
     return this.#load(key, loader, options);
@@ -68,31 +65,19 @@ export class CoherentCache<V> implements Cache<V> {
       { kind: "tag", texts: input.tagsOf(options) },
     ];
     input.checkFunction("write", write);
-    await this.#publish(changes, "WEFT_NOT_WRITTEN", "the write was not run, because ");
-    let result: T;
-    try {
-      result = await whileWriting(write);
-    } catch (error) {
-      DOUBT_ROUNDS.forEach((seconds) => later(seconds * 1_000, this.#publishAgain, changes));
-      // The caller needs the error of its write, and delivery continues anyway.
-      await this.#publish(changes).catch(() => undefined);
-      throw error;
-    }
-    await this.#publish(changes, undefined, "the write has succeeded, but ");
-    return result;
+    return this.#writer.around(changes, write);
   }
 
-  async invalidate(keys: Key | readonly Key[]): Promise<void> {
-    await this.#publish([{ kind: "key", texts: input.keyTexts(keys) }]);
+  async invalidate(keys: Key | readonly Key[], ...more: Key[]): Promise<void> {
+    await this.#writer.publish([{ kind: "key", texts: input.keyTexts(keys, more) }]);
   }
 
-  async invalidateTag(tags: string | readonly string[]): Promise<void> {
-    const texts = input.tagTexts(typeof tags === "string" ? [tags] : tags);
-    await this.#publish([{ kind: "tag", texts }]);
+  async invalidateTag(tags: string | readonly string[], ...more: string[]): Promise<void> {
+    await this.#writer.publish([{ kind: "tag", texts: input.tagTexts([tags, more].flat()) }]);
   }
 
   clear(): Promise<void> {
-    return this.#publish(ALL);
+    return this.#writer.publish(ALL);
   }
 
   stats(): Stats {
@@ -113,7 +98,7 @@ export class CoherentCache<V> implements Cache<V> {
       this.#subscription.remove(this.#subscriber);
       this.#remove(ALL);
     }
-    await this.#outbox.flush().catch(undelivered);
+    await this.#writer.flush();
   }
 
   #isLive(): boolean {
@@ -127,7 +112,7 @@ export class CoherentCache<V> implements Cache<V> {
     if (!this.#isLive() && this.#onClose) {
       await this.#subscription.connected();
     }
-    if (!this.#isLive() || isWriting()) {
+    if (!this.#isLive() || currentWrite()) {
       this.#bypasses++;
       return loader();
     }
@@ -136,44 +121,19 @@ export class CoherentCache<V> implements Cache<V> {
     if (found && performance.now() < found.expiresAt) {
       this.#hits += stored ? 1 : 0;
       this.#misses += stored ? 0 : 1;
-      return found.value;
+      return found.promise;
     }
     this.#misses++;
-    const { promise, resolve, reject } = Promise.withResolvers<V>();
-    const entry = this.#entries.begin(text, tags, promise);
-    try {
-      resolve(await loader());
-      this.#entries.end(entry, this.#isLive() ? this.#ttl : 0);
-    } catch (error) {
-      reject(error);
-      this.#entries.end(entry, 0);
-    }
-    return promise;
+    const entry = this.#entries.begin(text, tags);
+    // An overdue load's callers get its successor's result, so none may wait for the loader itself.
+    Promise.try(loader).then(
+      (value) => (entry.resolve(value), this.#entries.end(entry, this.#isLive() ? this.#ttl : 0)),
+      (error) => (entry.reject(error), this.#entries.end(entry, 0)),
+    );
+    return entry.promise;
   }
-
-  async #publish(changes: readonly Change[], code?: string, outcome?: string): Promise<void> {
-    this.#subscriber.apply(changes);
-    try {
-      this.#outbox.add(changes);
-      await this.#outbox.flush();
-    } catch (error) {
-      undelivered(error, code, outcome);
-    } finally {
-      this.#remove(changes);
-    }
-  }
-
-  readonly #publishAgain = (changes: readonly Change[]): void => {
-    this.#subscriber.apply(changes);
-    this.#outbox.add(changes);
-  };
 
   readonly #remove = (changes: readonly Change[]): void => {
     changes.forEach((change) => this.#entries.invalidate(change));
   };
-}
-
-function undelivered(cause: unknown, code = "WEFT_UNDELIVERED", outcome = ""): never {
-  const message = `weft: ${outcome}an invalidation was not delivered: ${(cause as Error).message}`;
-  throw Object.assign(new Error(message, { cause }), { code });
 }

@@ -16,7 +16,7 @@ export interface Endpoint {
 export function endpointOf(env: NodeJS.ProcessEnv): Endpoint {
   const given = env.WEFT_AGENT?.trim() || "7980";
   const rest = given.replace(/^http:\/\//i, "").replace(/^:?(?=\d+(\/|$))/, "127.0.0.1:");
-  const url = rest.includes("://") ? null : URL.parse(`http://${rest}`);
+  const url = /^[^/]+:\d+(\/|$)/.test(rest) ? URL.parse(`http://${rest}`) : null;
   if (!url || url.username || url.password || url.search || url.hash) {
     throw new TypeError(
       "weft: WEFT_AGENT must be http://HOST:PORT, HOST:PORT or a port, such as localhost:7980",
@@ -34,7 +34,9 @@ export async function readToken({ token, tokenFile }: Endpoint): Promise<string 
   if (tokenFile) {
     const bytes = await readFile(tokenFile).catch(({ code }: NodeJS.ErrnoException) => {
       // The message would show a token that was given instead of a path.
-      throw new Error(`cannot read the file in WEFT_HTTP_TOKEN_FILE (${code}); check its path`);
+      throw new Error(
+        `cannot read the file in WEFT_HTTP_TOKEN_FILE (${code}); check its path and permissions`,
+      );
     });
     const encoding = { 0xff: "utf-16le", 0xfe: "utf-16be" }[bytes[0] ?? 0];
     token = new TextDecoder(encoding).decode(bytes).trim();

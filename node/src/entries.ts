@@ -8,11 +8,13 @@ import { matcherOf } from "./pattern.ts";
 /** Callers share a load for this long, because it may have hung. Each successor gets twice that. */
 const SHARED_MS = 30_000;
 
+/** A hit returns the `promise` of the entry's load, and so allocates nothing. */
 export interface Entry<V> {
   readonly key: string;
   readonly tags: readonly string[];
-  /** A hit returns this promise, and so allocates nothing. */
-  readonly value: Promise<V>;
+  readonly promise: Promise<V>;
+  resolve(value: V): void;
+  reject(error: unknown): void;
   readonly sharedMs: number;
   /** Until when callers get this entry, on the clock of `performance.now`. */
   expiresAt: number;
@@ -29,10 +31,18 @@ export class Entries<V> {
   }
 
   /** Registers a load, which replaces the key's expired value or overdue load. */
-  begin(key: string, tags: readonly string[], value: Promise<V>): Entry<V> {
+  begin(key: string, tags: readonly string[]): Entry<V> {
     const overdue = this.loading.get(key);
     const sharedMs = overdue ? 2 * overdue.sharedMs : SHARED_MS;
-    const entry = { key, tags, value, sharedMs, expiresAt: performance.now() + sharedMs };
+    const { promise, resolve, reject } = Promise.withResolvers<V>();
+    const expiresAt = performance.now() + sharedMs;
+    const entry = { key, tags, promise, resolve, reject, sharedMs, expiresAt };
+    if (overdue) {
+      promise.then(
+        (value) => overdue.resolve(value),
+        () => undefined,
+      );
+    }
     this.#remove(key);
     this.loading.set(key, entry);
     for (const tag of tags) {

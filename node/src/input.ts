@@ -25,8 +25,8 @@ export function checkName(name: string): void {
 }
 
 export function settingsOf(options: CacheOptions): Settings {
-  const { capacity = 10_000, ttl = 300_000, repeatAfter, ...unknown } = options;
-  rejectUnknown(unknown, "capacity, ttl and repeatAfter");
+  checkOptions(options, ["capacity", "ttl", "repeatAfter"]);
+  const { capacity = 10_000, ttl = 300_000, repeatAfter } = options;
   if (!Number.isSafeInteger(capacity) || capacity < 1) {
     throw new RangeError("weft: capacity must be a whole number of entries, at least 1");
   }
@@ -65,8 +65,8 @@ export function keyText(key: Key): string {
   return checkText("key", text, 0, KEY_BYTES_MAX);
 }
 
-export function keyTexts(keys: Key | readonly Key[]): string[] {
-  return Array.from(Array.isArray(keys) ? (keys as Key[]) : [keys as Key], keyText);
+export function keyTexts(...keys: (Key | readonly Key[])[]): string[] {
+  return keys.flat().map(keyText);
 }
 
 export function tagTexts(tags: readonly string[]): string[] {
@@ -77,9 +77,9 @@ export function tagTexts(tags: readonly string[]): string[] {
 }
 
 /** Returns the tags of a load or a write. */
-export function tagsOf({ tags = [], ...unknown }: TagOptions = {}): string[] {
-  rejectUnknown(unknown, "tags");
-  return tagTexts(tags);
+export function tagsOf(options: TagOptions = {}): string[] {
+  checkOptions(options, ["tags"]);
+  return tagTexts(options.tags ?? []);
 }
 
 export function checkTagCount(tags: string[]): void {
@@ -106,9 +106,13 @@ function checkText(kind: string, text: string, min: number, max: number): string
   return text;
 }
 
-function rejectUnknown(unknown: object, known: string): void {
-  const [name] = Object.keys(unknown);
-  if (name !== undefined) {
-    throw new TypeError(`weft: unknown option ${JSON.stringify(name)}; this call takes ${known}`);
+function checkOptions(options: object, known: string[]): void {
+  const isObject = typeof options === "object" && options !== null && !Array.isArray(options);
+  const name = isObject ? Object.keys(options).find((name) => !known.includes(name)) : undefined;
+  if (!isObject || name !== undefined) {
+    const problem = isObject
+      ? `unknown option ${JSON.stringify(name)}`
+      : "options must be an object";
+    throw new TypeError(`weft: ${problem}; this call takes { ${known.join(", ")} }`);
   }
 }

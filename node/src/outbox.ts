@@ -32,7 +32,7 @@ export class Outbox {
     if (!this.#isSending && !this.#queued.isEmpty) {
       this.#isSending = true;
       // The calls of one synchronous run share a request.
-      queueMicrotask(() => void this.#send());
+      void Promise.resolve().then(() => this.#send());
     }
   };
 

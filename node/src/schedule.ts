@@ -6,7 +6,7 @@ import { type Change, Changes } from "./changes.ts";
 const SLOT_MIN_MS = 100;
 const SLOT_MAX_MS = 1_000;
 
-type Task = (changes: readonly Change[]) => void;
+export type Task = (changes: readonly Change[]) => void;
 
 /** All caches share the slots, so that an outer cache is never repeated before its inner one. */
 const slots = new Map<number, Map<Task, Changes>>();

@@ -72,7 +72,7 @@ export class Subscription {
       return this.#report(undefined);
     }
     // Caches that are opened together need only one connection.
-    queueMicrotask(() => void this.#follow(signal));
+    void Promise.resolve().then(() => this.#follow(signal));
   }
 
   #follow(signal: AbortSignal): Promise<void> {

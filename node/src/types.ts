@@ -8,7 +8,7 @@ export type Key = string | number | bigint | boolean | null;
 
 /** Settings of a cache. */
 export interface CacheOptions {
-  /** The number of entries in each process. The default is 10,000. */
+  /** The number of entries in each process. The default is 10,000. Each reserves 30 bytes. */
   capacity?: number | undefined;
   /**
    * Milliseconds until an entry expires, or `Infinity`. The default is five minutes. It limits the
@@ -54,19 +54,23 @@ export interface Cache<V> {
    * Returns the cached value, or calls `loader` and caches its result, even `undefined`. Errors are
    * not cached. Callers share the value, and must not change it.
    *
-   * Concurrent misses share one load, which has the tags of its first caller. If its key or one of
-   * those tags is invalidated, its result is not stored, and later callers start another. So they do
-   * after 30 s, and after twice as long for each further load that has not finished.
+   * Concurrent misses share one load. The entry has the tags of its first caller, and a hit adds
+   * none. If its key or a tag is invalidated during the load, the result is not stored, and later
+   * callers start another. A caller also starts another after 30 s, or twice that for each further
+   * unfinished load. Its result then goes to the waiting callers too.
    */
   getOrLoad(key: Key, loader: () => V | PromiseLike<V>, options?: TagOptions): Promise<V>;
 
   /**
    * Invalidates the keys and tags, calls `write`, and invalidates them again. Returns the result of
-   * `write`, which must include its commit. Calls inside `write` bypass all caches.
+   * `write`, which must include its commit.
+   *
+   * Inside `write`, reads bypass all caches, and invalidations are repeated at its end. That follows
+   * `AsyncLocalStorage`, so wrap a driver's callbacks in `AsyncLocalStorage.bind`, or use promises.
    *
    * If `write` fails, the database may still commit, so this process repeats the invalidation for
-   * 36 s. If the first invalidation cannot be delivered, `write` is not called, and the error has
-   * the `code` `WEFT_NOT_WRITTEN`. `WEFT_UNDELIVERED` means that `write` has succeeded.
+   * 36 s, unless it exits. If the first invalidation cannot be delivered, `write` is not called, and
+   * the error has the `code` `WEFT_NOT_WRITTEN`. `WEFT_UNDELIVERED` means that `write` succeeded.
    */
   changing<T>(
     keys: Key | readonly Key[],
@@ -75,10 +79,10 @@ export interface Cache<V> {
   ): Promise<T>;
 
   /** Removes keys in every process, after a change that is already committed. */
-  invalidate(keys: Key | readonly Key[]): Promise<void>;
+  invalidate(keys: Key | readonly Key[], ...more: Key[]): Promise<void>;
 
   /** Removes the entries that have one of these tags in every process. */
-  invalidateTag(tags: string | readonly string[]): Promise<void>;
+  invalidateTag(tags: string | readonly string[], ...more: string[]): Promise<void>;
 
   /** Removes all entries of this cache in every process. */
   clear(): Promise<void>;
@@ -87,8 +91,9 @@ export interface Cache<V> {
   stats(): Stats;
 
   /**
-   * Stops caching, frees the entries and the name, and waits for pending invalidations. Later reads
-   * run their loaders, and later invalidations are still delivered. A process can exit without it.
+   * Stops caching, frees the entries and the name, and waits for undelivered invalidations, but not
+   * for the repeats of a failed write. Later reads run their loaders, and later invalidations are
+   * still delivered. A process can exit without it.
    */
   close(): Promise<void>;
 }

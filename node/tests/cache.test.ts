@@ -151,6 +151,7 @@ test("bad arguments are rejected, and publish nothing", async () => {
   assert.equal(it.agent.requests, 0);
   assert.throws(() => client.cache("two words", {}), /no spaces/);
   assert.throws(() => client.cache("a", { max: 1 } as never), /unknown option "max"/);
+  assert.throws(() => client.cache("a", 5 as never), /options must be an object/);
   assert.throws(() => client.cache("a", { capacity: 0 }), /at least 1/);
   assert.throws(() => client.cache("a", { ttl: 0 }), /or Infinity/);
   assert.throws(() => client.cache("a", { repeatAfter: 5 }), /milliseconds from 100/);
@@ -351,4 +352,45 @@ test("invalidations share requests of a size that the agent accepts, up to a lim
   assert.ok(it.log.splice(0).every((request) => JSON.stringify(request).length < 4 << 20));
   await it.finish(it.users.invalidate(keys(100_001)));
   assert.deepEqual(it.log, [{ namespace: "users", all: true }]);
+});
+
+test("further arguments of an invalidation are further keys or tags", async () => {
+  using it = new Process();
+  await it.finish(Promise.all([it.users.invalidate(1, 2), it.users.invalidateTag("a", "b")]));
+  assert.deepEqual(it.log, [{ namespace: "users", keys: ["1", "2"], tags: ["a", "b"] }]);
+});
+
+test("an invalidation inside changing is repeated after its commit, also after a late one", async () => {
+  for (const commitsLate of [false, true]) {
+    using it = new Process();
+    const [teams, pages] = [
+      it.client.cache<string>("teams", {}),
+      it.client.cache<string>("pages", {}),
+    ];
+    let row = "old";
+    const read = (): Promise<string> => pages.getOrLoad(1, () => teams.getOrLoad(1, () => row));
+    const transaction = async (): Promise<void> => {
+      await pages.invalidate(1);
+      await teams.changing(1, () => undefined);
+      await sleep(500);
+      assert.ok(!commitsLate);
+      row = "new";
+    };
+    void it.users.changing(1, transaction).catch(() => sleep(10_000).then(() => (row = "new")));
+    for (let step = 0; step < 4_000; step++) {
+      void read();
+      await it.advance(10);
+    }
+    assert.equal(await it.finish(read()), "new");
+  }
+});
+
+test("the callers of a hung load get the result of its successor", async () => {
+  using it = new Process();
+  const hung = [1, 2].map(() =>
+    it.users.getOrLoad("a", () => new Promise<number>(() => undefined)),
+  );
+  await it.advance(31_000);
+  assert.equal(await it.get("a"), 1);
+  assert.deepEqual(await it.finish(Promise.all(hung)), [1, 1]);
 });

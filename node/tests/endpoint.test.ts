@@ -23,7 +23,15 @@ test("WEFT_AGENT has the forms that the weft command takes", () => {
     const endpoint = endpointOf({ WEFT_AGENT: given });
     assert.deepEqual([endpoint.address, endpoint.isLocal], [address, isLocal]);
   }
-  for (const given of ["https://a:1", "a:b", "99999", "user:secret@a:1", "a:1/?b", "a b"]) {
+  for (const given of [
+    "127.0.0.1",
+    "https://a:1",
+    "a:b",
+    "99999",
+    "user:secret@a:1",
+    "a:1/?b",
+    "a b",
+  ]) {
     assert.throws(() => endpointOf({ WEFT_AGENT: given }), /WEFT_AGENT must be/, given);
   }
 });

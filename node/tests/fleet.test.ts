@@ -221,15 +221,16 @@ suite("a fleet (needs root)", () => {
     await converge(ids, [first, second, python, rust]);
   });
 
-  test("the survivor of two hosts keeps caching and writing", async () => {
+  test("the survivor of two hosts keeps writing, and caches once the other is forgotten", async () => {
     const ids = newIds();
     await eventually(() => fleet.weft(0, "forget", "agent-2"));
-    await Promise.all([fleet.agents[1]!.stop(), rust.stop(), python.stop()]);
+    await Promise.all([python.stop(), rust.process.stdin.end() && rust.output()]);
+    await fleet.agents[1]!.stop();
     await eventually(async () => {
-      assert.equal((await fleet.weft(0, "members")).match(/\b(alive|suspect)\b/g)?.length, 1);
+      assert.match((await send(first, "read")).problem ?? "", /all other hosts are unreachable/);
+      await write(first, "write", ids);
     });
-    await converge(ids, [first]);
-    await write(first, "write", ids);
+    await eventually(() => fleet.weft(0, "forget", "agent-1"));
     await converge(ids, [first]);
   });
 });

@@ -122,18 +122,33 @@ test("without a live agent, calls run their loaders and invalidations reject", a
   await assertRefused({ env }, /no agent is reachable at [\d.:]+; start `weft agent`/);
 });
 
-test("an agent that has not joined lets no client cache or invalidate", async () => {
-  await using first = await startAgent();
-  await first.stop();
-  // An agent opens its interface before it is ready.
-  const flags = ["--bind", "127.0.0.1:0", "--http", first.address, "--min-members", "2"];
-  await using agent = new Child([setting("WEFT"), "agent", ...flags]);
-  await assertRefused({ env: { WEFT_AGENT: first.address } }, /not ready: 1 of 2 required/);
-  assert.equal(agent.process.exitCode, null);
+test("an agent whose seed does not answer lets no client cache or invalidate", async () => {
+  await using seed = await startAgent();
+  seed.signal("SIGSTOP");
+  await using agent = await startAgent({ WEFT_SEED: seed.seed });
+  const env = { WEFT_AGENT: agent.address };
+  await assertRefused({ env }, /the agent is cut off: no seed answers/);
+  seed.signal("SIGCONT");
+  await assertCaches(["script.ts"], { env });
+});
+
+test("an agent that is behind lets clients invalidate, but not cache", async () => {
+  await using agent = await startAgent({ WEFT_HORIZON: "strict" });
+  await using other = await startAgent({ WEFT_SEED: agent.seed, WEFT_NAME: "other" });
+  const env = { WEFT_AGENT: agent.address };
+  await assertCaches(["script.ts"], { env });
+  await other.stop();
+  await eventually(async () => {
+    const script = node(["script.ts"], { env });
+    assert.deepEqual(JSON.parse(await script.output()), { values: [1, 2, 3, 4] });
+    assert.match(script.stderr, /may be missing invalidations of other/);
+  });
+  await run([setting("WEFT"), "forget", "other"], { env });
+  await assertCaches(["script.ts"], { env });
 });
 
 test("a token reaches the agent over TCP, and a wrong one is explained", async () => {
-  await using agent = await startAgent({ env: { WEFT_HTTP_TOKEN: TOKEN } });
+  await using agent = await startAgent({ WEFT_HTTP_TOKEN: TOKEN });
   const WEFT_AGENT = agent.address;
   writeFileSync(join(APP, "token"), `${TOKEN}\n`);
   await assertCaches(["script.ts"], { env: { WEFT_AGENT, WEFT_HTTP_TOKEN_FILE: "token" } });

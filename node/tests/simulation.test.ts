@@ -18,14 +18,18 @@ const BUGS: Record<string, Bug> = {
   "ignores resets": ["subscription.ts", "(subscriber) => subscriber.apply(ALL)", "() => 0"],
   "ignores the verdict": ["subscription.ts", "liveUntil = may_cache === true", "liveUntil = true"],
   "serves without pings": ["cache.ts", "now < this.#subscriber.liveUntil && ", ""],
-  "forgets failed writes": ["cache.ts", "[1, 2, 4, 8, 16, 34, 36]", "[]"],
+  "forgets failed writes": ["writer.ts", "[1, 2, 4, 8, 16, 34, 36]", "[]"],
   "forgets undelivered changes": [
     "outbox.ts",
     "(error) {\n        this.#queued.add(changes);",
     "(error) {",
   ],
-  "shares uncommitted rows": ["writing.ts", "return openInProcess > 0", "return false"],
-  "waits for its own echo": ["cache.ts", "this.#subscriber.apply(changes);\n    try", "try"],
+  "shares uncommitted rows": ["writer.ts", "openWrites > 0", "false"],
+  "waits for its own echo": [
+    "writer.ts",
+    "this.#apply(changes);\n    this.#outbox",
+    "this.#outbox",
+  ],
 };
 
 function seeds(): number[] {

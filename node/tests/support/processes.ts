@@ -97,19 +97,19 @@ export function run(command: string[], options?: Options): Promise<string> {
   return new Child(command, options).output();
 }
 
-/** Starts an agent without peers, and returns it with the address of its admin interface. */
-export async function startAgent({
-  http = "127.0.0.1:0",
-  ...options
-}: Options & { http?: string } = {}): Promise<Child & { address: string }> {
-  const flags = ["--bind", "127.0.0.1:0", "--http", http, "--log-format", "json"];
-  const agent = new Child([setting("WEFT"), "agent", ...flags], options);
-  const address = await eventually(() => {
-    const [, address] = /"http":"([^"]+)".*"ready"/s.exec(agent.stderr) ?? [];
-    if (!address) {
+/** Starts an agent on free ports, and returns it with its HTTP and UDP addresses once it is ready. */
+export async function startAgent(
+  env: Record<string, string> = {},
+): Promise<Child & { address: string; seed: string }> {
+  const flags = ["--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log-format", "json"];
+  const agent = new Child([setting("WEFT"), "agent", ...flags], { env });
+  return eventually(() => {
+    const [address, seed] = ["http", "addr"].map(
+      (field) => new RegExp(`"${field}":"([^"]+)".*"ready"`, "s").exec(agent.stderr)?.[1],
+    );
+    if (!address || !seed) {
       throw new Error(`the agent is not ready: ${agent.stderr}`);
     }
-    return address;
+    return Object.assign(agent, { address, seed });
   });
-  return Object.assign(agent, { address });
 }

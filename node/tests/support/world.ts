@@ -64,12 +64,18 @@ export class World {
   readonly log: Invalidation[] = [];
   readonly warnings: string[] = [];
   #jumped = 0;
-  readonly #real = { random: Math.random, emitWarning: process.emitWarning.bind(process) };
+  readonly #real = {
+    random: Math.random,
+    queueMicrotask,
+    emitWarning: process.emitWarning.bind(process),
+  };
 
   constructor(seed = 0) {
     mock.timers.enable({ apis: ["setTimeout", "Date"] });
     performance.now = () => Date.now() + this.#jumped;
     Math.random = seeded(seed);
+    // Jest's fake timers hold these back, which must not hang an application's tests.
+    globalThis.queueMicrotask = () => undefined;
     process.emitWarning = (text) => void this.warnings.push(String(text));
   }
 
@@ -101,6 +107,7 @@ export class World {
     mock.timers.reset();
     Reflect.deleteProperty(performance, "now");
     Math.random = this.#real.random;
+    globalThis.queueMicrotask = this.#real.queueMicrotask;
     process.emitWarning = this.#real.emitWarning;
   }
 }
