@@ -162,7 +162,8 @@ class Scenario:
 
     def describe(self, history: History) -> str:
         ages = [age for age, _ in staleness(history.reads, self.total.writes)]
-        ratios = " and ".join(f"{hit_ratio(history.reads, it):.0%}" for it in self.platform.services)
+        services = self.platform.services
+        ratios = " and ".join(f"{hit_ratio(history.reads, it):.0%}" for it in services)
         return (
             f"{len(history.writes)} writes, {len(ages)} reads, {ratios} hits, "
             f"stalest {max(ages, default=0):.3f} s"

@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, timeout};
+use weft::Mesh;
 use weft::inspect::Summary;
-
-use super::state::Admin;
 
 /// The longest delay of a command. A healthy peer responds within 60 ms and a round trip.
 const TIMEOUT: Duration = Duration::from_millis(250);
@@ -30,11 +29,12 @@ pub(super) struct Consumers(Arc<Mutex<BTreeMap<String, Instant>>>);
 
 impl Consumers {
     /// Returns `true` only if every live member has confirmed that it has no use for `namespace`.
-    pub(super) async fn is_unused(&self, admin: &Admin, namespace: &str) -> bool {
+    /// `clients` is the number of this peer's watchers that are the streams of client caches.
+    pub(super) async fn is_unused(&self, mesh: &Mesh, clients: usize, namespace: &str) -> bool {
         if self.recent().contains_key(namespace) {
             return false;
         }
-        let is_unused = timeout(TIMEOUT, may_be_used(admin, namespace)).await == Ok(false);
+        let is_unused = timeout(TIMEOUT, may_be_used(mesh, clients, namespace)).await == Ok(false);
         let mut recent = self.recent();
         if !is_unused && recent.len() < REMEMBERED_MAX {
             recent.insert(namespace.to_owned(), Instant::now());
@@ -49,7 +49,7 @@ impl Consumers {
     }
 }
 
-async fn may_be_used(Admin { mesh, client_caches, .. }: &Admin, namespace: &str) -> bool {
+async fn may_be_used(mesh: &Mesh, clients: usize, namespace: &str) -> bool {
     mesh.refresh().await;
     let (status, inspector) = (mesh.status(), mesh.inspector());
     // Summaries omit Weft's own namespaces. Sinks, browsers and client caches request keys, and a
@@ -58,7 +58,7 @@ async fn may_be_used(Admin { mesh, client_caches, .. }: &Admin, namespace: &str)
         || status.requested_keys.iter().any(|name| name == namespace)
         || status.isolated.is_some()
         || mesh.gates().iter().any(|gate| !gate.open)
-        || mesh.metrics().watchers > client_caches.open_streams() as u64
+        || mesh.metrics().watchers > clients as u64
         || may_use(&inspector.local(), namespace)
     {
         return true;

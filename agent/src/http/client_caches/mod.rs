@@ -20,7 +20,6 @@ use self::standing::Standing;
 pub(super) use self::stream::respond;
 use super::error::ApiError;
 use super::limits::{CACHE_STREAMS_MAX, DESCRIPTORS_PER_CONNECTION};
-use super::state::Admin;
 
 /// How long a confirmation waits for another peer, as an announcement does in the library.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,6 +31,7 @@ const RESERVED_DESCRIPTORS: u64 = 512;
 
 /// The state that all streams and confirmations of one interface share.
 pub(super) struct ClientCaches {
+    mesh: Mesh,
     slots: Arc<Semaphore>,
     streams_max: usize,
     standing: Standing,
@@ -43,9 +43,10 @@ pub(super) struct ClientCaches {
 }
 
 impl ClientCaches {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(mesh: Mesh) -> Self {
         let streams_max = streams_within(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
         Self {
+            mesh,
             slots: Arc::new(Semaphore::new(streams_max)),
             streams_max,
             standing: Standing::default(),
@@ -73,19 +74,19 @@ impl ClientCaches {
     }
 
     /// Fails if an invalidation would stay on this host although others may need it.
-    pub(super) async fn check_connected(&self, admin: &Admin) -> Result<(), ApiError> {
-        let verdict = self.standing.verdict(admin).await;
+    pub(super) async fn check_connected(&self) -> Result<(), ApiError> {
+        let verdict = self.standing.verdict(&self.mesh).await;
         // The cause is a finding already.
         let refuse = |problem| Err(ApiError::unavailable(problem).unreported());
         verdict.problem.filter(|_| !verdict.may_publish).map_or(Ok(()), refuse)
     }
 
-    /// Waits until everything that `mesh` has published would survive its crash, if it has another
+    /// Waits until everything that the peer has published would survive its crash, if it has another
     /// live member, and has been sent to the clients of this interface.
-    pub(super) async fn confirm(&self, mesh: &Mesh) -> Result<(), AckError> {
-        match mesh.acked(1).timeout(ACK_TIMEOUT).await {
+    pub(super) async fn confirm(&self) -> Result<(), AckError> {
+        match self.mesh.acked(1).timeout(ACK_TIMEOUT).await {
             // A token is issued once the queued records have reached the watchers.
-            Err(AckError::TooFewPeers { .. }) => drop(mesh.token().await?),
+            Err(AckError::TooFewPeers { .. }) => drop(self.mesh.token().await?),
             acks => drop(acks?),
         }
         // A stream that takes longer misses the later rounds, until it has caught up.

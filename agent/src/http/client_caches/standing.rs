@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use weft::Mesh;
 
-use crate::http::limits::HORIZON_AGE_MAX;
-use crate::http::state::Admin;
+use crate::http::limits::{HORIZON_AGE_MAX, LOOP_TIMEOUT};
 
 /// How long a verdict is reused, because each needs a new view from the event loop.
 pub(super) const VERDICT_LIFETIME: Duration = Duration::from_millis(250);
@@ -35,19 +34,20 @@ struct Checked {
 }
 
 impl Standing {
-    pub(super) async fn verdict(&self, admin: &Admin) -> Verdict {
+    pub(super) async fn verdict(&self, mesh: &Mesh) -> Verdict {
         let mut last = self.0.lock().await;
         if let Some(last) = last.as_ref().filter(|last| last.at.elapsed() < VERDICT_LIFETIME) {
             return last.verdict.clone();
         }
-        let is_responsive = admin.refresh().await;
+        let is_responsive =
+            timeout(LOOP_TIMEOUT, mesh.refresh()).await.is_ok() && mesh.is_running();
         let at = Instant::now();
         let recent = last.as_ref().filter(|last| at < last.at + SILENCE_MAX);
         let continuous_since = recent.map_or(at, |last| last.continuous_since);
         // After a suspension, the peer must catch up before clients use their entries again.
         let horizon_age_max = HORIZON_AGE_MAX.min(at - continuous_since + SILENCE_MAX);
         let verdict = if is_responsive {
-            judge(&admin.mesh, horizon_age_max)
+            judge(mesh, horizon_age_max)
         } else {
             let problem = "the agent is stopping or starved of CPU time; see its log".to_owned();
             Verdict { problem: Some(problem), may_publish: false }

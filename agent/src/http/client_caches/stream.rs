@@ -3,6 +3,7 @@
 //! The stream has no buffer: a slow client is served from the repair log, and receives `reset` if
 //! the log no longer has its records.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::HeaderValue;
@@ -14,10 +15,10 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 use weft::{Cursor, Watch, WatchEvent, WatchFilter};
 
+use super::ClientCaches;
 use super::changes::{Change, Changes};
 use super::standing::VERDICT_LIFETIME;
 use crate::http::error::ApiError;
-use crate::http::state::Admin;
 use crate::http::stream::{CATCH_UP_INTERVAL, ChunkSource, encode_event, event_stream};
 
 /// The version of the event format.
@@ -27,14 +28,14 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Responds with the invalidations of `namespaces` after `cursor`.
 pub(in crate::http) fn respond(
-    admin: Admin,
+    caches: Arc<ClientCaches>,
     namespaces: Vec<String>,
     cursor: Option<Cursor>,
 ) -> Result<Response, ApiError> {
-    let _slot = admin.client_caches.take_slot()?;
+    let _slot = caches.take_slot()?;
     let (watch, round, ping_at) = (None, None, Instant::now());
     let mut response =
-        event_stream(Events { admin, namespaces, cursor, watch, round, ping_at, _slot });
+        event_stream(Events { caches, namespaces, cursor, watch, round, ping_at, _slot });
     // Only the stream's slot counts this connection, so it must not outlive that.
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     Ok(response)
@@ -62,7 +63,7 @@ struct Versioned {
 }
 
 struct Events {
-    admin: Admin,
+    caches: Arc<ClientCaches>,
     namespaces: Vec<String>,
     /// Where the watch starts.
     cursor: Option<Cursor>,
@@ -77,7 +78,7 @@ struct Events {
 
 impl ChunkSource for Events {
     async fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        let Self { admin, namespaces, cursor, watch, round, ping_at, .. } = self;
+        let Self { caches, namespaces, cursor, watch, round, ping_at, .. } = self;
         let mut changes = Changes::default();
         let watch = if let Some(watch) = watch {
             watch
@@ -86,14 +87,13 @@ impl ChunkSource for Events {
             // A prefix filter requests the writers' keys, and omits lease renewals.
             let filter = WatchFilter::namespaces(namespaces.clone()).prefix("");
             let filter = cursor.take().into_iter().fold(filter, WatchFilter::after);
-            watch.insert(admin.mesh.watch(filter).await)
+            watch.insert(caches.mesh.watch(filter).await)
         };
-        let caches = &admin.client_caches;
         loop {
             let waiting = round.get_or_insert_with(|| caches.next_round().subscribe());
             let is_ping_due = *ping_at <= Instant::now();
             let verdict =
-                if is_ping_due { Some(caches.standing.verdict(admin).await) } else { None };
+                if is_ping_due { Some(caches.standing.verdict(&caches.mesh).await) } else { None };
             let is_drained = drain(watch, &mut changes, namespaces)?;
             let is_current = is_drained && !watch.is_behind();
 

@@ -41,7 +41,7 @@ pub(super) async fn events(
     for name in &namespaces {
         Namespace::new(name).map_err(|error| ApiError::bad_request(error.to_string()))?;
     }
-    let response = respond(admin, namespaces, last_event_id(&headers))?;
+    let response = respond(admin.client_caches, namespaces, last_event_id(&headers))?;
     connection.inspect(|connection| connection.detach());
     Ok(response)
 }

@@ -25,6 +25,7 @@ pub(super) async fn check(
     let Query(ConsumersQuery { namespace }) =
         query.map_err(|error| ApiError::bad_request(error.body_text()))?;
     Namespace::new(&namespace).map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let unused = admin.consumers.is_unused(&admin, &namespace).await;
+    let clients = admin.client_caches.open_streams();
+    let unused = admin.consumers.is_unused(&admin.mesh, clients, &namespace).await;
     Ok(Json(ConsumersResponse { schema: SCHEMA, unused }))
 }

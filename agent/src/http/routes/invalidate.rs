@@ -146,7 +146,7 @@ async fn publish_and_wait<K: AsRef<[u8]> + Send>(
     let checked = invalidations.iter().try_for_each(Invalidate::check);
     checked.map_err(|error| ApiError::bad_request(error.to_string()))?;
     if request.confirm {
-        admin.client_caches.check_connected(admin).await?;
+        admin.client_caches.check_connected().await?;
     }
     let warnings = warnings(admin, request);
     let Some(wait_request) = &request.wait else {
@@ -205,7 +205,7 @@ async fn publish<K: AsRef<[u8]> + Send>(
     };
     if request.confirm {
         // A silent peer is reported by the failure detector.
-        admin.client_caches.confirm(&admin.mesh).await.map_err(|error| {
+        admin.client_caches.confirm().await.map_err(|error| {
             ApiError::unavailable(error.to_string()).after_publishing(published).unreported()
         })?;
     }

@@ -77,6 +77,7 @@ impl Admin {
         let annotation =
             mesh.inspector().annotate(move |summary| summary.findings.extend(files.findings()));
         Self {
+            client_caches: Arc::new(ClientCaches::new(mesh.clone())),
             mesh,
             doctor: Arc::default(),
             audits: Audits::default(),
@@ -87,7 +88,6 @@ impl Admin {
             annotations: vec![Arc::new(annotation)],
             watches,
             waits,
-            client_caches: Arc::new(ClientCaches::new()),
             #[cfg(feature = "strong")]
             backups: Arc::new(Semaphore::new(1)),
             namespaces,
