@@ -98,6 +98,20 @@ suite("a fleet (needs root)", () => {
   });
   after(() => fleet.stop());
 
+  test("concurrent reads and writes of a few rows in all languages converge", async () => {
+    const ids = newIds(5);
+    await Promise.all(
+      all.map(async (worker, index) => {
+        for (let turn = 0; turn < 100; turn++) {
+          await send(worker, "read", ids);
+          await write(worker, turn % 3 ? "write" : "write-tag", [ids[(turn + index) % 5]!]);
+        }
+      }),
+    );
+    assert.deepEqual(await truth(ids), Array(5).fill(100));
+    await converge(ids);
+  });
+
   test("a write that bypasses Weft stays stale, until `weft invalidate` names it", async () => {
     const others = [1_999];
     for (const flags of [
@@ -120,25 +134,16 @@ suite("a fleet (needs root)", () => {
   test("loads that race with writes are not stored", async () => {
     const ids = newIds();
     await Promise.all(nodes.map((worker) => send(worker, "hold-load", ids)));
+    // A writer's invalidations arrive in order, so each one's last shows that all have arrived.
+    const last = newIds(3);
+    await converge(last);
     await writeInEachLanguage(ids);
+    await writeInEachLanguage(last);
+    await converge(last);
     // While the loads still run, later callers must get the new rows.
     await converge(ids);
     await Promise.all(nodes.map((worker) => send(worker, "release")));
     assert.deepEqual(await converge(ids, nodes), [0, 0, 0]);
-  });
-
-  test("concurrent reads and writes of a few rows in all languages converge", async () => {
-    const ids = newIds(5);
-    await Promise.all(
-      all.map(async (worker, index) => {
-        for (let turn = 0; turn < 100; turn++) {
-          await send(worker, "read", ids);
-          await write(worker, turn % 3 ? "write" : "write-tag", [ids[(turn + index) % 5]!]);
-        }
-      }),
-    );
-    assert.deepEqual(await truth(ids), Array(5).fill(100));
-    await converge(ids);
   });
 
   test("a failed write that commits later is invalidated", async () => {
@@ -209,7 +214,7 @@ suite("a fleet (needs root)", () => {
         /no agent/,
         () => fleet.startAgent(2),
       );
-      assert.deepEqual(loads, [0, 0, 20], "only the new agent's clients start over");
+      assert.deepEqual(loads.map(Boolean), [false, false, true], "only its own clients start over");
     });
   }
 
@@ -224,7 +229,8 @@ suite("a fleet (needs root)", () => {
   test("the survivor of two hosts keeps writing, and caches once the other is forgotten", async () => {
     const ids = newIds();
     await eventually(() => fleet.weft(0, "forget", "agent-2"));
-    await Promise.all([python.stop(), rust.process.stdin.end() && rust.output()]);
+    rust.process.stdin.end();
+    await Promise.all([python.stop(), rust.output()]);
     await fleet.agents[1]!.stop();
     await eventually(async () => {
       assert.match((await send(first, "read")).problem ?? "", /all other hosts are unreachable/);

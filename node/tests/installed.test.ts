@@ -214,7 +214,7 @@ test("an agent serves 256 workers beside a stalled one, and refuses those beyond
   await assertAll(crowd, "unused", "old");
   await assertAll(crowd, "invalidate", "invalidate");
   stalled.signal("SIGCONT");
-  assert.deepEqual((await stalled.ask<{ values: string[] }>("new")).values, ["new"]);
+  await assertAll(stalled, "new", "new");
 
   await using excess = node(["crowd.ts", "256"], { env });
   await eventually(async () => {

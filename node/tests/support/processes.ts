@@ -62,7 +62,8 @@ export class Child {
   /** Sends a line, and returns the next line of output as JSON. */
   async ask<T>(line: string): Promise<T> {
     this.process.stdin.write(`${line}\n`);
-    const { value } = await this.#lines.next();
+    const timer = globalThis.setTimeout(() => this.signal("SIGKILL"), DEADLINE_MS);
+    const { value } = await this.#lines.next().finally(() => clearTimeout(timer));
     if (value === undefined) {
       throw new Error(
         `${this.process.spawnargs.join(" ")} has ended: ${this.stderr.slice(-2_000)}`,
