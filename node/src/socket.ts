@@ -40,8 +40,8 @@ async function connectChecked(socket: net.Socket, address: string): Promise<void
   const directory = `/tmp/weft-${uid}`;
   const isLinux = process.platform === "linux";
   await once(socket.connect(isLinux ? `\0weft/${address}` : `${directory}/${address}`), "connect");
-  // Any user can bind an abstract name, and Node.js cannot ask who has. An agent also holds the TCP
-  // address, and exits if it cannot have both.
+  // Any user can bind an abstract name, and Node.js cannot read the peer's credentials. An agent
+  // also binds the TCP address, and exits unless it has both, so that listener's owner is checked.
   const owner = await (isLinux ? listenerOf(address) : privateOwnerOf(directory));
   if (owner !== uid) {
     throw new Error(
