@@ -18,5 +18,5 @@ source scripts/lib/instructions.sh
 
 simulator=${WEFT_SIM:-target/debug/weft-sim}
 [ -x "$simulator" ] || { echo "$simulator is missing; run scripts/test-simulator.sh scripted" >&2; exit 2; }
-count_instructions "${1-}" 'Instructions to receive one unbatched record' 9890 \
+count_instructions "${1-}" 'Instructions to receive one unbatched record' 9650 \
   '<weft::sim::pair::Pair>::receive' "$simulator" receive --records
