@@ -28,13 +28,14 @@ pub(super) fn read(path: &str) -> String {
 }
 
 impl Page {
-    /// Reads all blocks except those in Rust and Python, which doctests and pytest run.
+    /// Reads all blocks except those in Rust, Python and TypeScript, which their own suites run.
     pub(super) fn open(path: &str) -> Self {
         let source = read(path);
         let blocks = source.split("```").skip(1).step_by(2).filter_map(|block| {
             let (language, text) = block.split_once('\n').expect("a fence is a line");
             let block = Block { is_transcript: language == "console", text: text.to_owned() };
-            (!language.starts_with("rust") && language != "python").then_some(block)
+            (!language.starts_with("rust") && !["python", "ts"].contains(&language))
+                .then_some(block)
         });
         Self(blocks.collect())
     }
