@@ -78,6 +78,17 @@ fn doctor_names_an_unreachable_advertised_address() {
     assert_eq!(diagnosis.faults(), ["advertised_address"], "{}", diagnosis.0);
 }
 
+/// Repeats the run until a finding contains `text`. A narrow path affects both directions, and
+/// either peer may notice first.
+fn wait_for_narrow_path(agent: &Agent, text: &str) -> Diagnosis {
+    let mut diagnosis = Diagnosis(serde_json::Value::Null);
+    wait_until(&format!("doctor reports {text:?}"), TIMEOUT, || {
+        diagnosis = Diagnosis::of(agent);
+        diagnosis.check("path_mtu")["findings"].to_string().contains(text)
+    });
+    diagnosis
+}
+
 #[test]
 #[ignore = "needs root"]
 fn doctor_finds_a_silent_mtu_reduction_in_an_idle_mesh() {
@@ -86,7 +97,8 @@ fn doctor_finds_a_silent_mtu_reduction_in_an_idle_mesh() {
     let agents = seeded_mesh(&net);
     net.set_port_mtu(1, 1_000);
     let words = ["1200 bytes do not reach host-10.77.0.2", "path MTU"];
-    Diagnosis::wait_for(&agents[0], "path_mtu").assert_finds("path_mtu", "warning", &words);
+    let diagnosis = wait_for_narrow_path(&agents[0], words[0]);
+    diagnosis.assert_finds("path_mtu", "warning", &words);
 }
 
 #[test]
@@ -96,8 +108,9 @@ fn doctor_fails_a_path_too_narrow_for_records() {
     net.hosts().iter().for_each(Host::disable_gso);
     let agents = seeded_mesh(&net);
     net.hosts().iter().for_each(|host| host.drop_longer_than(400));
-    let diagnosis = Diagnosis::wait_for(&agents[0], "path_mtu");
-    diagnosis.assert_finds("path_mtu", "failed", &["do not reach host-10.77.0.2"]);
+    let words = ["do not reach host-10.77.0.2"];
+    let diagnosis = wait_for_narrow_path(&agents[0], words[0]);
+    diagnosis.assert_finds("path_mtu", "failed", &words);
     assert_eq!(diagnosis.faults(), ["path_mtu", "canary"], "{}", diagnosis.0);
 }
 
