@@ -27,6 +27,7 @@ export interface Invalidation {
   keys?: string[];
   tags?: string[];
   all?: true;
+  in_doubt?: true;
 }
 
 export interface Agent {

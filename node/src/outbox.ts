@@ -17,6 +17,8 @@ export class Outbox {
   readonly #namespace: string;
   /** Gathers while a request is in flight. */
   #queued = new Changes();
+  /** The changes of failed writes, which the agent is to repeat. Sent with the next `#queued`. */
+  #inDoubt = new Changes();
   /** The callers that wait for all that is queued or in flight. */
   #waiting: PromiseWithResolvers<void> | undefined;
   #isSending = false;
@@ -36,6 +38,12 @@ export class Outbox {
     }
   };
 
+  /** Like `add`, and makes the agent repeat the changes, even if this process ends. */
+  addInDoubt(changes: readonly Change[]): void {
+    this.#inDoubt.add(changes);
+    this.add(changes);
+  }
+
   /** Waits until all earlier invalidations are delivered, and keeps the process alive until then. */
   flush(): Promise<void> {
     if (!this.#isSending) {
@@ -50,12 +58,15 @@ export class Outbox {
     /** The callers that wait only for the changes of the current attempt. */
     let covered: PromiseWithResolvers<void>[] = [];
     while (!this.#queued.isEmpty) {
-      const changes = this.#queued.toList();
-      this.#queued = new Changes();
+      const [changes, inDoubt] = [this.#queued.toList(), this.#inDoubt.toList()];
+      [this.#queued, this.#inDoubt] = [new Changes(), new Changes()];
       covered.push(...this.#takeWaiting());
       try {
         for (const request of requestsOf(this.#namespace, changes)) {
           await this.#agent.invalidate(request);
+        }
+        for (const request of requestsOf(this.#namespace, inDoubt)) {
+          await this.#agent.invalidate({ ...request, in_doubt: true });
         }
         covered.splice(0).forEach(({ resolve }) => resolve());
         if (isLate) {
@@ -65,6 +76,7 @@ export class Outbox {
         [failures, isLate] = [0, false];
       } catch (error) {
         this.#queued.add(changes);
+        this.#inDoubt.add(inDoubt);
         covered.push(...this.#takeWaiting());
         failingSince = failures++ === 0 ? performance.now() : failingSince;
         if (error instanceof RefusedError || performance.now() >= failingSince + OUTAGE_MAX_MS) {
@@ -107,5 +119,7 @@ function* requestsOf(namespace: string, changes: readonly Change[]): Generator<I
       characters += text.length;
     }
   }
-  yield request;
+  if (count > 0) {
+    yield request;
+  }
 }

@@ -67,10 +67,12 @@ export interface Cache<V> {
    *
    * Inside `write`, reads bypass all caches, and invalidations are repeated at its end. That follows
    * `AsyncLocalStorage`, so wrap a driver's callbacks in `AsyncLocalStorage.bind`, or use promises.
+   * Otherwise a load there can share an uncommitted row until `write` ends.
    *
-   * If `write` fails, the database may still commit, so this process repeats the invalidation for
-   * 36 s, unless it exits. If the first invalidation cannot be delivered, `write` is not called, and
-   * the error has the `code` `WEFT_NOT_WRITTEN`. `WEFT_UNDELIVERED` means that `write` succeeded.
+   * If `write` fails, the database may still commit, so the invalidation is repeated for 36 s, while
+   * this process or its agent runs. If the first invalidation cannot be delivered, `write` is not
+   * called, and the error has the `code` `WEFT_NOT_WRITTEN`. `WEFT_UNDELIVERED` means that `write`
+   * succeeded.
    */
   changing<T>(
     keys: Key | readonly Key[],
@@ -91,9 +93,9 @@ export interface Cache<V> {
   stats(): Stats;
 
   /**
-   * Stops caching, frees the entries and the name, and waits for undelivered invalidations, but not
-   * for the repeats of a failed write. Later reads run their loaders, and later invalidations are
-   * still delivered. A process can exit without it.
+   * Stops caching, frees the entries and the name, and waits for undelivered invalidations. Later
+   * reads run their loaders, and later invalidations are still delivered. A process can exit without
+   * it.
    */
   close(): Promise<void>;
 }

@@ -6,8 +6,11 @@ import { type Change, Changes } from "./changes.ts";
 import type { Outbox } from "./outbox.ts";
 import { type Task, later } from "./schedule.ts";
 
-/** The seconds from a failed write to each further invalidation, as in Rust. */
-const DOUBT_ROUNDS = [1, 2, 4, 8, 16, 34, 36];
+/**
+ * The agent repeats the invalidation of a failed write for 36 s. In case it stops meanwhile, this
+ * process also makes the last two repeats, at these seconds after the failure.
+ */
+const LAST_REPEATS = [34, 36];
 
 /** What a write invalidates at its end, including the invalidations that were made inside it. */
 type Pending = Map<Writer, Changes>;
@@ -70,7 +73,8 @@ export class Writer {
     } catch (error) {
       for (const [writer, set] of pending) {
         const list = set.toList();
-        DOUBT_ROUNDS.forEach((seconds) => later(seconds * 1_000, writer.#begin, list));
+        writer.#outbox.addInDoubt(list);
+        LAST_REPEATS.forEach((seconds) => later(seconds * 1_000, writer.#begin, list));
       }
       // The caller needs the error of its write, and delivery continues anyway.
       await publishAll(pending).catch(() => undefined);

@@ -1,6 +1,7 @@
 // The public API, in virtual time.
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 
@@ -321,11 +322,35 @@ test("an invalidation outlasts a short restart", async () => {
   assert.deepEqual(it.log, [{ namespace: "users", all: true }]);
 });
 
-test("a failed write is invalidated nine times, and then no more", async () => {
+test("a failed write is invalidated twelve times, and then no more", async () => {
   using it = new Process();
   await assert.rejects(it.finish(it.users.changing(1, () => assert.fail("timeout"))), /timeout/);
   await it.advance(60_000);
-  assert.equal(it.log.length, 9);
+  assert.equal(it.log.length, 12);
+});
+
+test("an agent that returns is told of a write that failed during its outage", async () => {
+  using it = new Process();
+  const write = (): void => {
+    it.agent.state = "killed";
+    assert.fail("timeout");
+  };
+  await assert.rejects(it.finish(it.users.changing(1, write)), /timeout/);
+  it.agent.restart();
+  await it.finish(Promise.all([it.users.invalidate(2), it.users.close()]));
+  const inDoubt = it.log.filter(({ in_doubt }) => in_doubt).map(({ keys }) => keys);
+  assert.deepEqual(inDoubt, [["1"]]);
+});
+
+test("a row that a driver's callback loads inside changing does not outlast a rollback", async () => {
+  using it = new Process();
+  const outside = AsyncLocalStorage.snapshot();
+  const transaction = async (): Promise<void> => {
+    await outside(() => it.users.getOrLoad(1, () => -1));
+    assert.equal(it.users.stats().entries, 1, "the callback has lost the context");
+  };
+  await it.finish(it.users.changing(1, transaction));
+  assert.equal(await it.get(1), 1);
 });
 
 test("a nested cache ends right, in whichever order an outage's invalidations are delivered", async () => {

@@ -156,6 +156,17 @@ suite("a fleet (needs root)", () => {
     await converge(ids);
   });
 
+  test("a failed write that commits after its process has ended is invalidated", async () => {
+    const [writer, ids, unchanged] = [fleet.node(1), newIds(), newIds()];
+    await converge([...ids, ...unchanged], [...all, writer]);
+    assert.deepEqual(new Set((await send(writer, "time-out", ids)).errors), new Set(["TIMEOUT"]));
+    await writer.stop();
+    await converge(ids);
+    await change(ids);
+    await converge(ids);
+    assert.deepEqual(await converge(unchanged, nodes), [0, 0, 0]);
+  });
+
   test("with repeatAfter, a writer can be killed after its commit", async () => {
     const [writer, ...readers] = HOSTS.map((host) => fleet.node(host, { REPEAT_AFTER: "10000" }));
     const [id, probe] = [newIds(1), newIds(1)];

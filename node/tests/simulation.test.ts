@@ -18,7 +18,7 @@ const BUGS: Record<string, Bug> = {
   "ignores resets": ["subscription.ts", "(subscriber) => subscriber.apply(ALL)", "() => 0"],
   "ignores the verdict": ["subscription.ts", "liveUntil = may_cache === true", "liveUntil = true"],
   "serves without pings": ["cache.ts", "now < this.#subscriber.liveUntil && ", ""],
-  "forgets failed writes": ["writer.ts", "[1, 2, 4, 8, 16, 34, 36]", "[]"],
+  "leaves failed writes to an agent that is killed": ["writer.ts", "[34, 36]", "[]"],
   "forgets undelivered changes": [
     "outbox.ts",
     "(error) {\n        this.#queued.add(changes);",

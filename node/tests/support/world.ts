@@ -13,6 +13,7 @@ import type { Agent, Invalidation } from "../../src/agent.ts";
 import type { Client } from "../../src/client.ts";
 
 const STEP_MS = 10;
+const REPEAT_SECONDS = [1, 2, 4, 8, 16, 34, 36];
 
 /** Replaces text in one source file. */
 export type Bug = [file: string, correct: string, faulty: string];
@@ -122,6 +123,7 @@ export class ModelAgent implements Agent {
   requests = 0;
   /** The agent does not have the records before this one. */
   #logStart = 0;
+  #restarts = 0;
   readonly #log: Invalidation[];
 
   constructor({ log }: World) {
@@ -130,6 +132,7 @@ export class ModelAgent implements Agent {
 
   restart(): void {
     [this.state, this.#logStart] = ["up", this.#log.length];
+    this.#restarts++;
   }
 
   async events(namespaces: string[], cursor: string, signal: AbortSignal): Promise<Reader> {
@@ -171,7 +174,22 @@ export class ModelAgent implements Agent {
     await this.#turn(() => Date.now() > deadline);
     assert.notEqual(this.state, "cut off");
     this.#log.push(invalidation);
+    if (invalidation.in_doubt) {
+      REPEAT_SECONDS.forEach((seconds) => void this.#repeat(invalidation, seconds));
+    }
     await this.#turn(() => Date.now() > deadline);
+  }
+
+  /** Publishes again after a delay, unless the agent has been killed by then. */
+  async #repeat(invalidation: Invalidation, seconds: number): Promise<void> {
+    const restarts = this.#restarts;
+    await sleep(seconds * 1_000);
+    while (this.state === "frozen" || this.state === "cut off") {
+      await sleep(STEP_MS);
+    }
+    if (this.state === "up" && this.#restarts === restarts) {
+      this.#log.push(invalidation);
+    }
   }
 
   /** Waits until the agent runs. */

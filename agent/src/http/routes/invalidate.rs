@@ -176,6 +176,11 @@ async fn publish<K: AsRef<[u8]> + Send>(
 ) -> Result<InvalidateResponse, ApiError> {
     let published = invalidations.len();
     let last = match (request.acked, invalidations.pop()) {
+        (Some(_), _) if request.in_doubt => {
+            return Err(ApiError::bad_request(
+                "in_doubt cannot be combined with acked; use confirm",
+            ));
+        }
         (Some(peers), Some(last)) => Some(with_ack_options(request, last.acked(peers))?),
         (None, Some(_)) if request.zones.is_some() || request.timeout_ms.is_some() => {
             return Err(ApiError::bad_request("zones and timeout_ms require acked"));
@@ -187,6 +192,11 @@ async fn publish<K: AsRef<[u8]> + Send>(
     };
     let deadline = Instant::now() + PUBLISH_TIMEOUT;
     for (published, invalidate) in invalidations.into_iter().enumerate() {
+        if request.in_doubt {
+            // Dropping the guard publishes it now, and schedules the repeats.
+            drop(invalidate.repeat_on_drop());
+            continue;
+        }
         let result = timeout_at(deadline, invalidate.into_future()).await;
         result.unwrap_or(Err(PublishError::Backpressure)).map_err(|error| {
             ApiError::unavailable(error.to_string()).after_publishing(published)

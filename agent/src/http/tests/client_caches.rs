@@ -152,6 +152,19 @@ fn confirmed_invalidation_is_sent_to_clients_before_its_response() {
 }
 
 #[test]
+fn invalidation_in_doubt_is_repeated_by_the_agent() {
+    let server = Server::start();
+    let mut client = Client::caught_up(&server);
+    let mut request = json!({"namespace": "users", "keys": ["1"], "in_doubt": true});
+    confirm(&server, request.clone());
+    assert_eq!(client.changes(2)[..2], ["users key 1"; 2]);
+
+    request["acked"] = json!(1);
+    let (code, response) = server.invalidate(&request);
+    assert!(code == 400 && response["error"].as_str().unwrap().contains("in_doubt"), "{response}");
+}
+
+#[test]
 fn cache_streams_have_their_own_limit_and_are_never_evicted() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);

@@ -73,6 +73,10 @@ pub(crate) struct InvalidateRequest {
     /// sent to this agent's client caches. An agent that is cut off from its mesh responds with 503.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) confirm: bool,
+    /// Makes the agent publish the invalidation again over 36 s, because a write has failed and may
+    /// still commit. Cannot be combined with `acked`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) in_doubt: bool,
 }
 
 /// The send priority of an invalidation.
