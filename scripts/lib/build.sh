@@ -9,9 +9,11 @@ export CARGO_TARGET_DIR=$PWD/target
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-0}
 # Lets the allocator of rustc use huge pages, which saves about a tenth of its time on large crates.
 [[ $OSTYPE != linux* ]] || export MALLOC_CONF=${MALLOC_CONF-thp:always,metadata_thp:always}
-export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lib/inline.sh
+# Cargo hashes this value into the IDs of our crates, by which rustc chooses among copies of generic
+# code. With a path here, the code and its instruction counts would differ between checkouts.
+export RUSTC_WORKSPACE_WRAPPER=inline.sh
 export PROPTEST_RNG_SEED=1
-export PATH="$PATH:/usr/sbin:/sbin:$PWD/target/tools/bin"
+export PATH="$PWD/scripts/lib:$PATH:/usr/sbin:/sbin:$PWD/target/tools/bin"
 
 # run_tests ARGUMENT...: `cargo test` with the features of tests/features/Cargo.toml.
 run_tests() {
