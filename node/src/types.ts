@@ -46,8 +46,10 @@ export interface Stats {
  * A cache whose values stay in this process, and whose invalidations reach the whole mesh.
  *
  * An invalidation resolves once the agent has sent it to the processes of this host and to another
- * peer, if one is live. If attempts have failed for three seconds, it rejects with an error whose
- * `code` is `WEFT_UNDELIVERED`. Attempts then continue for as long as the process runs.
+ * peer, if one is live. Each process applies it in the next turn of its event loop, so a busy one
+ * can first answer a request that arrived just after it. If attempts have failed for three seconds,
+ * it rejects with an error whose `code` is `WEFT_UNDELIVERED`. Attempts then continue for as long
+ * as the process runs.
  */
 export interface Cache<V> {
   /**

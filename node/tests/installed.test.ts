@@ -186,7 +186,7 @@ test("another local user gains no access without the token (needs root)", async 
   }
 });
 
-test("under node:cluster, every worker sees a write once it has returned", async () => {
+test("under node:cluster, every worker sees a returned write after its next poll", async () => {
   await using agent = await startAgent();
   const output = await node(["cluster.ts"], { env: { WEFT_AGENT: agent.address } }).output();
   const { stale, hits } = JSON.parse(output) as { stale: number; hits: number };

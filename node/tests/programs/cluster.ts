@@ -1,7 +1,9 @@
-// After a write in one worker, the others must not return the old value. Prints the counts.
+// After a write in one worker, the others must not return the old value once they have polled their
+// sockets. Prints the counts.
 
 import cluster, { type Worker } from "node:cluster";
 import { once } from "node:events";
+import { setImmediate } from "node:timers/promises";
 
 import * as weft from "weft-mesh";
 
@@ -9,6 +11,13 @@ import * as weft from "weft-mesh";
 const ROUND_MS = 100;
 
 const versions = weft.cache<number>("versions");
+
+async function read(version: number): Promise<number> {
+  // The request may precede the agent's event in this poll. The second wait spans the next one.
+  await setImmediate();
+  await setImmediate();
+  return versions.getOrLoad("a", () => version);
+}
 
 if (cluster.isPrimary) {
   const workers = [0, 1, 2, 3].map(() => cluster.fork());
@@ -32,10 +41,7 @@ if (cluster.isPrimary) {
   cluster.disconnect();
 } else {
   process.on("message", (message: string | number) => {
-    const done =
-      typeof message === "number"
-        ? versions.getOrLoad("a", () => message)
-        : versions.invalidate("a");
+    const done = typeof message === "number" ? read(message) : versions.invalidate("a");
     void done.then((value) => process.send?.(value ?? 0));
   });
   process.send?.(0);
