@@ -14,10 +14,7 @@ cd "$(dirname "$0")/.."
 source scripts/lib/build.sh
 source scripts/lib/instructions.sh
 
-# The limit allows for both copies of `Arc<[u8]>::drop_slow` that rustc may link, which differ by
-# 108 instructions. Its choice can change with a version number or a dependency.
-#
 # `--examples` makes Cargo apply the features of test builds.
 cargo build --quiet --locked -p weft-features -p weft-bench-miss --bins --examples
-count_instructions "${1-}" 'Instructions of a miss that loads and evicts' 8990 \
+count_instructions "${1-}" 'Instructions of a miss that loads and evicts' 8920 \
   weft_bench_miss::load_counted target/debug/weft-bench-miss

@@ -9,8 +9,8 @@ export CARGO_TARGET_DIR=$PWD/target
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-0}
 # Lets the allocator of rustc use huge pages, which saves about a tenth of its time on large crates.
 [[ $OSTYPE != linux* ]] || export MALLOC_CONF=${MALLOC_CONF-thp:always,metadata_thp:always}
-# Cargo hashes this value into the IDs of our crates, by which rustc chooses among copies of generic
-# code. With a path here, the code and its instruction counts would differ between checkouts.
+# The wrapper is found through PATH. Cargo hashes this value into crate IDs, which affect the
+# generated code, so an absolute path would give each checkout different instruction counts.
 export RUSTC_WORKSPACE_WRAPPER=inline.sh
 export PROPTEST_RNG_SEED=1
 export PATH="$PWD/scripts/lib:$PATH:/usr/sbin:/sbin:$PWD/target/tools/bin"

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Counts the instructions of one function under valgrind's callgrind.
 #
-# Limits are for test builds, which have assertions and overflow checks. They lie at most 2 % above
+# Limits are for test builds, which have assertions and overflow checks. They lie 1 to 2 % above
 # the count, because the C library selects different routines on other processors.
 #
 # The program runs without background threads. The housekeeper wakes by the clock and changes how a
