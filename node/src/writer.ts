@@ -7,8 +7,8 @@ import type { Outbox } from "./outbox.ts";
 import { type Task, later } from "./schedule.ts";
 
 /**
- * The agent repeats the invalidation of a failed write for 36 s. In case it stops meanwhile, this
- * process also makes the last two repeats, at these seconds after the failure.
+ * The agent repeats the invalidation of a failed write for 36 s. Those repeats are lost if it
+ * stops, so this process also sends the last two, at these seconds after the failure.
  */
 const LAST_REPEATS = [34, 36];
 

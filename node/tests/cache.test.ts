@@ -326,10 +326,11 @@ test("a failed write is invalidated twelve times, and then no more", async () =>
   using it = new Process();
   await assert.rejects(it.finish(it.users.changing(1, () => assert.fail("timeout"))), /timeout/);
   await it.advance(60_000);
+  // One before the write, two at its failure, seven from the agent and two from the client.
   assert.equal(it.log.length, 12);
 });
 
-test("an agent that returns is told of a write that failed during its outage", async () => {
+test("a write that fails during an outage is published in doubt after the agent restarts", async () => {
   using it = new Process();
   const write = (): void => {
     it.agent.state = "killed";

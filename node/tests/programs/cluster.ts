@@ -13,7 +13,7 @@ const ROUND_MS = 100;
 const versions = weft.cache<number>("versions");
 
 async function read(version: number): Promise<number> {
-  // The request may precede the agent's event in this poll. The second wait spans the next one.
+  // The agent's event may still be unread. Two immediates include one full poll of the sockets.
   await setImmediate();
   await setImmediate();
   return versions.getOrLoad("a", () => version);
