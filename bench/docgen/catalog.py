@@ -45,6 +45,7 @@ CACHE_PLOTS = (
 DEFAULT_SCENARIOS = (
     "default_hit_1k",
     "default_hit_10k",
+    "default_read_through",
     "default_reload",
     "default_mixed",
     "default_memory",

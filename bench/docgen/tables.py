@@ -102,6 +102,7 @@ def defaults(output: str) -> str:
     calls = {
         "default_hit_1k": "Hit, 1,000 keys",
         "default_hit_10k": "Hit, 10,000 keys",
+        "default_read_through": "Hit through `read_through`, 10,000 keys",
         "default_reload": "Invalidate and load, 10,000 keys",
         "default_mixed": "20 % overwrites, 10,000 keys",
     }

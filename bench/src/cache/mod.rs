@@ -127,9 +127,10 @@ fn percent(text: &str) -> Result<f64, String> {
 }
 
 /// Throughput scenarios with default settings and an application's value type.
-const DEFAULT_SCENARIOS: [Scenario; 4] = [
+const DEFAULT_SCENARIOS: [Scenario; 5] = [
     Scenario::DefaultHit1k,
     Scenario::DefaultHit10k,
+    Scenario::DefaultReadThrough,
     Scenario::DefaultReload,
     Scenario::DefaultMixed,
 ];

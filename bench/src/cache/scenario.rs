@@ -12,6 +12,8 @@ pub(crate) enum Scenario {
     /// Like default_hit_1k, with 10,000 keys.
     #[value(name = "default_hit_10k")]
     DefaultHit10k,
+    /// Like default_hit_10k, but call Weft's read_through instead of get.
+    DefaultReadThrough,
     /// Like default_hit_10k, but invalidate each key and load it again.
     DefaultReload,
     /// Like default_hit_10k, with a Zipf 0.99 distribution and 20 % overwrites.
@@ -71,6 +73,7 @@ impl Scenario {
         match self {
             Self::DefaultHit1k => "default_hit_1k",
             Self::DefaultHit10k => "default_hit_10k",
+            Self::DefaultReadThrough => "default_read_through",
             Self::DefaultReload => "default_reload",
             Self::DefaultMixed => "default_mixed",
             Self::DefaultMemory => "default_memory",
@@ -102,6 +105,7 @@ impl Scenario {
         match self {
             Self::DefaultHit1k => "default settings, 1,000 structs with a TTL, cloned reads",
             Self::DefaultHit10k => "default settings, 10,000 structs with a TTL, cloned reads",
+            Self::DefaultReadThrough => "default settings, 10,000 structs with a TTL, read_through",
             Self::DefaultReload => {
                 "default settings, 10,000 structs with a TTL, invalidate and load"
             }

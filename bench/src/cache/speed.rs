@@ -140,6 +140,7 @@ fn setup<K: Key, V: Value>(
         Scenario::DefaultHit10k | Scenario::TtlHit10kDefault => {
             (Operation::Clone, 0.0, many, DEFAULT_CAPACITY)
         }
+        Scenario::DefaultReadThrough => (Operation::ReadThrough, 0.0, many, DEFAULT_CAPACITY),
         Scenario::DefaultReload => (Operation::Reload, 0.0, many, DEFAULT_CAPACITY),
         Scenario::DefaultMixed => (Operation::GetOrInsert, 0.2, many, DEFAULT_CAPACITY),
         Scenario::LoadMiss => (Operation::Load, 0.0, 0, small_capacity),
@@ -164,6 +165,7 @@ fn setup<K: Key, V: Value>(
         | Scenario::TtlCost => Sequence::hot(),
         Scenario::DefaultHit1k
         | Scenario::DefaultHit10k
+        | Scenario::DefaultReadThrough
         | Scenario::DefaultReload
         | Scenario::TtlHit1k
         | Scenario::TtlHit10k

@@ -32,10 +32,11 @@ const CALL_US_MAX: f64 = 1_000.0;
 
 /// The compared speeds: a scenario, a contender, its baseline, the number of threads, and the least
 /// ratio if there is one.
-const SPEEDS: [(Scenario, &str, &str, usize, Option<f64>); 24] = [
+const SPEEDS: [(Scenario, &str, &str, usize, Option<f64>); 25] = [
     (Scenario::DefaultHit1k, WEFT, QUICK, 1, None),
     (Scenario::DefaultHit10k, WEFT, QUICK, 1, Some(0.9)),
     (Scenario::DefaultHit10k, WEFT, "moka", 1, None),
+    (Scenario::DefaultReadThrough, WEFT, QUICK, 1, None),
     (Scenario::DefaultReload, WEFT, QUICK, 1, None),
     (Scenario::DefaultMixed, WEFT, QUICK, 1, None),
     (Scenario::TtlHit1k, WEFT, QUICK, 1, Some(0.8)),

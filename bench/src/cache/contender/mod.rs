@@ -38,6 +38,11 @@ pub(crate) trait Contender<K: Key, V: Value>: Sync {
     fn borrow(&self, key: &K) -> Option<u8>;
     /// Returns a handle to the value that outlives the entry.
     fn cloned(&self, key: &K) -> Option<V>;
+    /// Like `cloned`, but Weft uses the call of the README's example, with a loader that fails.
+    #[inline]
+    fn read_through(&self, key: &K) -> Option<V> {
+        self.cloned(key)
+    }
     /// Inserts a value that was loaded after a miss.
     fn fill(&self, key: &K, value: &V);
     /// Returns a handle to the value, after storing `loaded` if the key is missing. The contenders

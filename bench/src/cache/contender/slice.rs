@@ -40,6 +40,8 @@ pub(crate) enum Operation {
     Borrow,
     /// Read and clone the value's handle.
     Clone,
+    /// Like `Clone`, with [`Contender::read_through`].
+    ReadThrough,
     /// Read, and fill after a miss. Steps marked with [`WRITE_FLAG`] overwrite instead.
     GetOrInsert,
     /// Get or load, with the contender's protection against concurrent loads.
@@ -172,6 +174,10 @@ fn run_thread<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
         Operation::Clone => run_loop(plan.timed, start, duration, |step| {
             let key = black_box(&keys[access_at(step) as usize]);
             Some(black_box(contender.cloned(key)).is_some())
+        }),
+        Operation::ReadThrough => run_loop(plan.timed, start, duration, |step| {
+            let key = black_box(&keys[access_at(step) as usize]);
+            Some(black_box(contender.read_through(key)).is_some())
         }),
         Operation::GetOrInsert => run_loop(plan.timed, start, duration, |step| {
             let access = access_at(step);

@@ -113,6 +113,11 @@ impl<K: Key, V: Value> Contender<K, V> for WeftCache<V> {
     }
 
     #[inline]
+    fn read_through(&self, key: &K) -> Option<V> {
+        drive(self.cache.read_through(key.bytes(), async || Err(()))).ok()
+    }
+
+    #[inline]
     fn fill(&self, key: &K, value: &V) {
         self.cache.reserve(key.bytes()).fill(value.clone());
     }
