@@ -204,10 +204,14 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// Sets the size limit of the namespace in bytes. Defaults to 256 MiB.
     ///
     /// The size counts keys, values and 120 bytes per entry. Writes beyond the limit fail with
-    /// [`ReplicatedError::Full`]; nothing is evicted.
+    /// [`ReplicatedError::Full`]; nothing is evicted. Deletions, and writes that are no larger than
+    /// what they replace, still succeed. Expired values do not count. Each peer checks only its own
+    /// writes, so concurrent writes on several peers can together exceed the limit.
     ///
     /// Use the same limit on all peers: opening fails with [`ReplicatedError::Limit`] if all other
     /// replicas have a higher one. To raise the limit, reopen the namespace on one peer at a time.
+    /// Until you finish, replicas with the lower limit report `settings_mismatch`, and store the
+    /// others' writes even beyond their limit.
     pub const fn limit_bytes(mut self, limit: usize) -> Self {
         self.limit = Some(limit);
         self
@@ -260,7 +264,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     ///
     /// Newer writes and deletions on other replicas take precedence over the snapshot, so after all
     /// replicas have stopped, each can restore its own file. Opening fails, and nothing changes, if
-    /// the file is corrupt or belongs to another cluster, region or namespace.
+    /// the file is corrupt or belongs to another cluster, region, namespace, codec or merge
+    /// function.
     ///
     /// Files of format version 2 record no namespace. Their values are restored, but they cannot
     /// delete values on other replicas. Opening fails if such a file would add values to a replica

@@ -168,6 +168,11 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     ///
     /// Discards all contributions to the value that this peer has seen. The write starts when it is
     /// awaited.
+    ///
+    /// In a folded value, a peer that adds concurrently brings its earlier additions back until it
+    /// learns of the reset. They stay if it stops first, or if they have left its record of recent
+    /// additions, which holds 4 MiB per namespace, or about 35,000 increments. Only the second case
+    /// logs a warning. In both, reset the value again.
     pub fn reset(&self, key: impl AsRef<[u8]>, value: &V) -> ReplicatedWrite<'_> {
         let value = self.inner.codec.encode(value).map_err(ReplicatedError::Encode);
         let operation = value.map(|value| match self.inner.merge {
@@ -416,7 +421,8 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// [`ReplicatedBuilder::restore`](crate::ReplicatedBuilder::restore).
     ///
     /// The values are read while the file is written, so it can have a later write without an
-    /// earlier one. [`Mesh::checkpoint`](crate::Mesh::checkpoint) saves those of one moment.
+    /// earlier one. [`Mesh::checkpoint`](crate::Mesh::checkpoint) saves those of one moment,
+    /// although it can include part of a batch that is still arriving from another peer.
     ///
     /// ```no_run
     /// # async fn example(carts: weft::Replicated<String>) -> Result<(), Box<dyn std::error::Error>> {

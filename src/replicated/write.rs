@@ -390,8 +390,20 @@ impl<'a> ReplicatedWrite<'a> {
     ///
     /// By default a value does not expire, and a merged write keeps the expiry of the current
     /// value. With a time to live, a merged write sets the deadline of the whole value, and a causal
-    /// write only its own. The value
-    /// has the same deadline on every replica, regardless of their wall clocks.
+    /// write only its own.
+    ///
+    /// The value has the same deadline on every replica, regardless of their wall clocks, within
+    /// 250 ms plus transit time and monotonic clock drift. There are three exceptions:
+    ///
+    /// - If every replica received the write late and the writer is gone, the time counts from the
+    ///   earliest arrival, so the value lives longer by that delay.
+    /// - A replica computes the age of a restored snapshot from its wall clock. If that is wrong,
+    ///   its values expire early or late until it meets a replica that kept running. Two restored
+    ///   replicas keep the later deadline.
+    /// - If a partition hides the extension of a merged value, the value expires on the side that
+    ///   missed it, and returns when the partition heals. For this, replicas remember expired
+    ///   contributions for a day after losing contact, in up to 16 MiB by default. Beyond either
+    ///   limit, the value can return without the contributions of other peers.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
