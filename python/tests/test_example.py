@@ -13,6 +13,11 @@ from apps.servers import CLIENTS, GUNICORN_FLAGS, HOST, fetch, supervised, wait_
 from support import ROOT, eventually, reserve_ports, worker
 
 README = ROOT / "examples/python-decorator/README.md"
+README_DATABASE = """
+import sqlite3
+db = sqlite3.connect(":memory:")
+db.executescript("CREATE TABLE users (id, name); INSERT INTO users VALUES (42, 'Ada')")
+"""
 
 
 @pytest.fixture
@@ -38,9 +43,10 @@ def read_prices(port):
 
 def test_readme_snippet_caches_and_invalidates(tmp_path):
     (source,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-    with worker(tmp_path, source) as process:
-        assert process("user(None, 42) or users.get(42, 'missing')") is None
-        assert process("user.invalidate(id=42) or users.get(42, 'missing')") == "missing"
+    with worker(tmp_path, source + README_DATABASE) as process:
+        assert process("user(db, 42) and users.get(42)") == ["Ada"]
+        assert process("rename(db, 42, 'Grace') or users.get(42, 'missing')") == "missing"
+        assert process("user(db, 42)") == ["Grace"]
 
 
 def test_example_write_reaches_workers_that_have_cached(port, tmp_path):

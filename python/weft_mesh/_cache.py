@@ -28,7 +28,8 @@ class Cache:
     """An in-process cache that shares its invalidations with those of the same name.
 
     Creating one starts no thread, so it is safe before a fork. A second one with the same name and
-    settings has the same entries.
+    settings has the same entries. The memory of removed values is freed during later calls, so an
+    idle process keeps it.
 
     Args:
         name: The namespace, of 1 to 64 ASCII characters without spaces.
@@ -38,13 +39,15 @@ class Cache:
         max_staleness: Makes reads miss, unless the value is younger than this many seconds or the
             process has provably applied all older invalidations.
         copy: Whether each hit returns its own copy. By default, only HTTP responses and the objects
-            of Django and SQLAlchemy are copied. Callers share other values, and must not change
-            them.
+            of Django and SQLAlchemy are copied, also inside lists, tuples, sets, dictionaries and a
+            paginator's page. Callers share other values, which gives the fastest hits, and must not
+            change them.
         repeat_after: The seconds, from 0.1 to 60, after which this process applies each
             invalidation again. That removes old values from a lagging replica, and those that a
             writer leaves if it is killed inside `changing` or after `invalidate_on_commit`.
         grace: The seconds after its expiry for which an entry is returned if its load raises an
-            exception. An invalidated entry never is.
+            exception, with a logged warning. An invalidated entry never is. It cannot be combined
+            with `max_staleness`.
     """
 
     def __init__(
@@ -87,8 +90,23 @@ class Cache:
         `key` and `tags` are templates whose fields are parameters or their attributes, such as
         `"{self.tenant}:{id}"`. The default key joins all arguments with colons. `key` can also be
         a function that takes each call's arguments and returns its key. `ttl` replaces the cache's.
+        `Cached.key` lists the types and limits of keys and tags.
 
-        Concurrent calls with one key share one execution. Exceptions are not cached.
+        Concurrent calls with one key share one execution. If its caller is cancelled, the newest
+        waiting caller starts again. After 30 s, or twice the duration of the cache's slowest
+        successful call if that is longer, a waiting caller starts a second execution. A cache does
+        that once in 20 s, until one of them succeeds.
+
+        Exceptions are not cached. Neither are iterators, unless `copy=True` can copy them: a
+        generator, `map`, `filter` or `zip` raises TypeError, and other iterators, cursors and files
+        are returned with a warning. Callers do share an `itertools.count`, a `cycle` or a named
+        temporary file, also with a warning.
+
+        Put other decorators above this one. If one is below it, templates name the parameters that
+        callers pass, and no key includes a value that the decorator supplies. Weft recognises a
+        wrapper that calls `function(session, *args, **kwargs)`. Give such a function a template,
+        because its default key can have extra fields and slower hits. Only a key function can use
+        a wrapper's own keyword arguments, or any own argument of an unrecognised wrapper.
         """
         if isinstance(function, str):
             raise TypeError(f"give the template by name: cached(key={function!r})")
@@ -140,7 +158,15 @@ class Cache:
 
         It returns once this process has removed them and another has the invalidation, so an exit
         cannot lose it. `weft_mesh.flush` waits for all processes. If none responds for a second, it
-        logs a warning and returns, and delivery continues in the background.
+        logs a warning and returns, and delivery continues in the background. Later calls skip that
+        wait until a process responds.
+
+        It also waits up to 100 ms for all workers on this host, and skips one that has missed that
+        wait until it catches up. A new process first waits up to three seconds to join. Under
+        gevent, these waits let other greenlets run.
+
+        In a transaction that has written, the invalidation is repeated at the transaction's end.
+        Beyond 10,000 invalidations, the transaction empties their caches instead.
 
         Raises MeshError if this process cannot start its peer.
         """
@@ -175,7 +201,8 @@ class Cache:
 
         Calls inside the block bypass every cache. With `repeat_after`, no old value remains even
         if the process is killed. After an exception, the commit may still happen, so the
-        invalidation is also repeated for 36 seconds.
+        invalidation is also repeated for 36 seconds. To avoid that for a statement that the
+        database has rejected, catch its error inside the block.
         """
         return Block(change_of(self, keys, {} if tag is MISSING else {"tag": tag}))
 

@@ -44,7 +44,7 @@ class Cached(_native.Function, Generic[P, R]):
     """A function whose results are cached. `Cache.cached` creates it.
 
     `key`, `invalidate` and `changing` take the parameters that the key's template uses, by name or
-    in their order, or else the arguments of the key function.
+    in their order and with their defaults, or else the arguments of the key function.
     """
 
     __name__: str
@@ -172,7 +172,31 @@ class Cached(_native.Function, Generic[P, R]):
             return types.FunctionType if self._awaits_class else type(self)
 
     def key(self, /, *args: object, **kwargs: object) -> str:
-        """Returns the key for these arguments, as Rust peers and `weft invalidate` spell it."""
+        r"""Returns the key for these arguments, as Rust peers and `weft invalidate` spell it.
+
+        Arguments have these texts, and any other type raises TypeError:
+
+            str, int, enums derived from them   as is, so 42 and "42" are one key
+            True, False, None                   true, false, \N
+            UUID, date                          lowercase with hyphens, 2024-02-09
+            float, Decimal                      \float(1.5), \decimal(1.5)
+            bytes, Enum                         \bytes(ff), \enum(Size.SMALL)
+            datetime                            \datetime(2024-02-09T12:00:00+00:00), UTC if aware
+            tuple of these                      \tuple(int(1),str(a))
+
+        `1` and `1.0` are thus different keys, as are `(42,)` and `("42",)`. Equal values of one
+        type, such as `Decimal("1.5")` and `Decimal("1.50")`, have one key, so invalidating either
+        removes the entry. A call with one still never gets the other's result.
+
+        In a template with several fields, a backslash precedes each backslash or separator in a
+        value. The separator is the first character between two fields, so with `"{a}:{b}"`, the
+        arguments `"x:y"` and `"z"` give `x\:y:z`. In a template with one field, only a string that
+        could be confused with None is escaped: `\N` gives `\\N`, `\\N` gives `\\\N`, and so on.
+
+        An entry gets each tag both in this form and as an f-string would spell it. A key has at
+        most 64 KiB, and an entry up to 64 tags of 256 bytes. A tag counts twice if its two
+        spellings differ.
+        """
         return self._keys(args, kwargs)[0]
 
     def invalidate(self, /, *args: object, **kwargs: object) -> None:

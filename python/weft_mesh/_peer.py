@@ -43,6 +43,7 @@ class Status:
     members: list[str] = field(default_factory=list)
     #: It has applied every invalidation that is older than this many seconds, if known.
     horizon_age: float | None = None
+    #: Current warnings, such as that the application has processes in another mesh.
     warnings: list[str] = field(default_factory=list)
 
 
@@ -125,8 +126,9 @@ def configure(
 def ready(timeout: Duration = _TIMEOUT_DEFAULT_S) -> bool:
     """Joins the mesh, and waits until this process caches. Returns False if it does not in time.
 
-    Calling this is optional: until then, decorated functions run without caching. While caching is
-    turned off, there is nothing to wait for, and it returns True.
+    Calling this is optional: until then, decorated functions run without caching. Joining is
+    normally brief, but a suspended process can add up to 5 s. While caching is turned off, there is
+    nothing to wait for, and it returns True.
     """
     return _waits.run(_ready(timeout))
 

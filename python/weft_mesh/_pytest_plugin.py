@@ -49,7 +49,12 @@ def pytest_runtest_makereport() -> Generator[None, Any, None]:
 
 @pytest.fixture
 def weft_clear(pytestconfig: "pytest.Config") -> Callable[[], None]:
-    """Empties this process's caches before the test, also in its children. Call it to repeat."""
+    """Empties this process's caches before the test, also in its children. Call it to repeat.
+
+    If any test uses this fixture, each test process gets its own mesh: the plugin sets
+    WEFT_RUNTIME_DIR and empties the network variables. Child processes that inherit that
+    environment share the mesh.
+    """
 
     def clear() -> None:
         if _peer.current_settings().seed:

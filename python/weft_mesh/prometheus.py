@@ -51,6 +51,9 @@ _writers: dict[int, "_Writer"] = {}
 class Collector(registry.Collector):
     """Collects the counts of the application's processes on this host, including those that ended.
 
+    The counters are `weft_python_hits_total` and its siblings for `misses`, `bypasses`, `fills` and
+    `not_stored`, with the labels `cache`, `function` and `reason`.
+
     With PROMETHEUS_MULTIPROC_DIR it is empty, because `MultiProcessCollector` then has the counts.
     """
 

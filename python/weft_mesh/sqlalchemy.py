@@ -38,6 +38,10 @@ def invalidate_on_commit(
     If no transaction has begun, this applies to the next one. Do not await it for an
     `AsyncSession`: the commit waits for the other processes, without blocking the event loop.
 
+    With `repeat_after`, the invalidations take effect even if the process is killed just after the
+    commit. `weft_mesh.django.invalidate_on_commit` describes that, and the repeats after a failed
+    commit, which are the same here.
+
     Raises TypeError or ValueError for an unusable key, and MeshError like `Cache.invalidate`.
     """
     given: Any = session() if callable(session) and hasattr(session, "registry") else session

@@ -25,7 +25,15 @@ def invalidate_on_commit(
 
     The rest of the transaction bypasses the caches. Its invalidations keep their order, and precede
     the `on_commit` callbacks. With `repeat_after`, they take effect even if the process is killed
-    just after the commit.
+    just after the commit, because they are also delivered before it: at most a second, and at most
+    a quarter of the delay, before `COMMIT`.
+
+    It also works with autocommit off, and outside a transaction. The transactions that `TestCase`
+    opens are ignored, so tests cache as production code does.
+
+    A commit that raises or is cancelled may still take effect, so the process then repeats the
+    invalidations for 36 seconds. It does not after a constraint violation, or PostgreSQL's
+    serialization failure or deadlock.
 
     Raises TypeError or ValueError for an unusable key, and MeshError like `Cache.invalidate`.
     """

@@ -75,7 +75,21 @@ class NearCache(BaseCache):
     - `MAX_STALENESS` and `REPEAT_AFTER`: see `Cache`. None by default.
     - `NAMESPACE`: the name in the mesh. `django.<LOCATION>` by default.
 
+    `add` and `incr` are as atomic as the store's. A write also invalidates the other near caches in
+    `CACHES` whose store may be the same. Over `DatabaseCache`, reads follow the rules for cached
+    functions in transactions.
+
+    A second key in the store holds each value's deadline. Copies expire three seconds before it,
+    which tolerates one second of clock skew. Values with a shorter timeout, or without that key,
+    are not copied.
+
+    If the store reads from replicas and `REPEAT_AFTER` is not set, Django's `RedisCache` with
+    several servers causes ImproperlyConfigured. For django-redis or a routed `DatabaseCache`, a
+    warning is logged and nothing is copied.
+
     Over django-redis, it also has that backend's further methods, and their arguments for writes.
+    Those that write invalidate, and `delete_pattern` drops all copies. Writes through
+    `get_redis_connection` are direct writes to the store.
     """
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
