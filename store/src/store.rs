@@ -69,7 +69,9 @@ impl StoreError {
 /// A cache invalidates the keys of every write that a custom store fails, whatever the error.
 ///
 /// A store that wraps a built-in one should await its calls directly, without spawning a task.
-/// Otherwise the cache cannot tell exactly which values came from a replica, and reloads more.
+/// Otherwise Weft cannot tell which cache a replica has answered, and suspects the values that any
+/// cache on a custom store read at that moment. They are invalidated once a primary answers, or
+/// after ten minutes. Their shared or saved copies expire after five to ten minutes.
 #[doc(alias = "backend")]
 pub trait Store: Send + Sync + 'static {
     /// Returns one result per key, in the same order. Missing and expired keys yield `None`.
@@ -109,7 +111,7 @@ pub trait Store: Send + Sync + 'static {
     /// applied before any later write of its keys, or never.
     ///
     /// A cache cancels the timed-out writes of such a store. By default it lets them run, and their
-    /// keys cannot be written until they complete.
+    /// keys cannot be written until they complete. With 65,536 hung writes, all writes are blocked.
     fn fences_writes(&self) -> bool {
         false
     }

@@ -80,14 +80,27 @@ use crate::store::{Change, StoreError};
 ///
 /// One process's writes to a key reach the store one at a time and in order, including writes that
 /// timed out, were queued or were cancelled. A write fails with a transient error, without being
-/// sent, if an earlier write of its key makes no progress for one timeout.
+/// sent, if an earlier write of its key makes no progress for one timeout. Other keys and reads do
+/// not wait.
 ///
 /// # Retries and circuit breaker
 ///
 /// Each attempt [times out](StoredBuilder::timeout) after two seconds, and a call makes up to three
 /// attempts. After five consecutive failures the circuit breaker opens: calls fail immediately for
 /// one second, and then a single call probes the store. Cached values are served throughout.
-/// Reads, puts and deletes have separate breakers.
+/// Reads, puts and deletes have separate breakers. Permanent errors and timed-out writes are not
+/// retried.
+///
+/// # Reads from a replica
+///
+/// After a failover, the store's address can lead to a read-only server for a while. The cache logs
+/// a warning, and neither shares the values that it reads there with other peers' loads nor saves
+/// them to a file. Once a primary answers, it invalidates their keys on all peers, or the namespace
+/// if there were more than 65,536.
+///
+/// A cache that has only ever read from a replica may be meant to, so it does share and save its
+/// values. Those copies expire after five to ten minutes, in case the process ends before a primary
+/// answers.
 ///
 /// # Unreadable values
 ///

@@ -58,7 +58,9 @@ const TRIGGERS: &str = "
 ///
 /// If no follower was listening throughout, as on first start or after a database restart, changes
 /// may have been missed. The whole namespace is then [soft-invalidated](weft::Invalidate::soft),
-/// after `LISTEN` has succeeded.
+/// after `LISTEN` has succeeded. The same happens within about 35 seconds if the address leads to
+/// another server while the old one keeps running, and in place of the backlog if the publisher
+/// falls 100,000 changes or 32 MiB of keys behind.
 ///
 /// # Failures
 ///

@@ -134,6 +134,10 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
     /// `redis::aio::ConnectionManager` default to 500 ms. The store makes a `ConnectionManager`
     /// reconnect when it leads to a replica, which fails its other requests in flight. It cannot
     /// replace one that has gone silent. The server is checked on first use.
+    ///
+    /// A write to a replica reconnects the manager at once. For reads, the pauses between
+    /// reconnections grow from two seconds to a minute. If the manager has never led to a primary,
+    /// the first pause is 15 seconds, and each further one is eight times as long.
     pub fn new(connection: C, prefix: impl AsRef<[u8]>) -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         Self::with_server(connection, prefix.as_ref(), &NEXT_ID.fetch_add(1, Relaxed).to_string())

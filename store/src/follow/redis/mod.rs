@@ -59,6 +59,13 @@ use super::{ChannelName, follow};
 /// follower that has only lost its connection first asks whether another follower still listens. A
 /// server that refuses connections gets 30 seconds to restart before the first invalidation.
 ///
+/// The namespace is also soft-invalidated once in each of these cases:
+///
+/// - The follower has subscribed at its first start, or after a restart or failover of the server.
+/// - The address leads to another server while the old one keeps running. Noticing that takes up
+///   to about 35 seconds.
+/// - The publisher falls 100,000 changes or 32 MiB of keys behind.
+///
 /// # Replicas, Sentinel and Cluster
 ///
 /// `client` may name a replica, which counts as working while it is connected to its primary. It
