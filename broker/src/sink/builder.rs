@@ -38,7 +38,8 @@ const SECOND_DELETE_MAX: Duration = Duration::from_secs(600);
 /// Retries back off from 100 ms to 5 seconds, and waiting changes of one key merge. The built-in
 /// sinks time out after 5 seconds, or 10 for S3 and HTTP. The runner reconnects every ten seconds
 /// to follow a changed address, and saves its position at most twice a second. Without `fetch_log`,
-/// a restarted candidate recovers only streams of up to 4,096 records.
+/// a restarted candidate recovers only streams of up to 4,096 records. A runner whose target is
+/// down keeps retrying, and does not hand over.
 ///
 /// ```no_run
 /// use weft_broker::sink::{Sink, SinkRunner};
@@ -101,7 +102,10 @@ impl SinkRunner {
     }
 
     /// Returns the keys and prefixes that keep failing while the target accepts others. They are
-    /// retried separately, and every candidate knows them. There are at most 10,000.
+    /// retried separately, and every candidate knows them.
+    ///
+    /// Their retries back off to a minute, or longer if many are slow to fail. The list holds
+    /// 10,000 items or 8 MiB. Beyond that, a key is refused after its third failure.
     #[must_use]
     pub fn set_aside(&self) -> Vec<FailingKey> {
         let describe = |(item, reason): (&Item, &str)| FailingKey {
