@@ -4,17 +4,31 @@ import type { WatchOptions } from "./events.js";
 
 /** Settings of a store. Durations are in milliseconds. */
 export interface StoreOptions<V> extends Pick<WatchOptions, "headers" | "credentials"> {
-  /** Names the database. Tabs that use the same name share entries, writes and one stream. */
+  /**
+   * Names the database. Tabs that use the same name share entries, writes and one stream. A tab
+   * may omit `events` or `send`, and then leaves that work to the tabs that have them.
+   */
   name: string;
   /** The URL of the backend's event stream. Without it, entries become stale only by age. */
   events?: string | URL;
-  /** The version of the values' shape. A change drops cached entries and keeps queued writes. */
+  /**
+   * The version of the values' shape. A change drops cached entries and keeps queued writes.
+   * Default: 0.
+   */
   schema?: number;
-  /** The maximum number of entries in memory, and in IndexedDB. Default: 5,000. */
+  /**
+   * The maximum number of entries in memory, and in IndexedDB. Above it, the store evicts the least
+   * recently used entry from memory, and the 10% that expire first from IndexedDB. Default: 5,000.
+   */
   maxEntries?: number;
   /** The maximum number of queued writes. Further ones are rejected. Default: 1,000. */
   maxWrites?: number;
-  /** How long an entry is fresh, unless it is invalidated. Default: five minutes. */
+  /**
+   * How long an entry is fresh, unless it is invalidated. Default: five minutes.
+   *
+   * Expiry reloads a subscribed key at most once a second, so that a very short `ttl` cannot cause
+   * endless reloads. In between, `load` returns the last value as stale, even past `staleFor`.
+   */
   ttl?: number;
   /** How long an entry can be read as stale after its `ttl`. Default: seven days. */
   staleFor?: number;
@@ -22,7 +36,8 @@ export interface StoreOptions<V> extends Pick<WatchOptions, "headers" | "credent
   loadTimeout?: number;
   /**
    * Sends a queued write to the backend. Required for `mutate`. Throw to have it retried. It may be
-   * called more than once for the same `write.id`.
+   * called more than once for the same `write.id`. The reply to a repeat may be out of date, so the
+   * value of every reply is cached as stale.
    */
   send?: (write: Write<V>, context: { signal: AbortSignal }) => Promise<SendResult<V>>;
   /**
@@ -33,7 +48,8 @@ export interface StoreOptions<V> extends Pick<WatchOptions, "headers" | "credent
   onConflict?: (write: Write<V>, current: V | undefined) => V | undefined | Promise<V | undefined>;
   /**
    * Reports a queued write that will never be saved, in the tab that made it. If that tab is closed
-   * or does not respond, another one reports it.
+   * or does not respond within a second, another one reports it. A slow tab or a storage error can
+   * cause two reports with the same `write.id`.
    */
   onDiscard?: (write: Write<V>, reason: "conflict" | "rejected" | "logout") => void;
 }
@@ -104,7 +120,10 @@ export type SendResult<V> =
 export interface Status {
   /** The current session, or `undefined` before `init` and after `logout`. */
   session: string | undefined;
-  /** Where entries are kept. */
+  /**
+   * Where entries are kept. In `memory`, the tab still loads values, receives invalidations and
+   * sends the queued writes that it has already read, and it keeps trying to reopen the database.
+   */
   storage: "indexeddb" | "memory";
   /**
    * Why the store uses only memory, until the database works again. Without a session, why none was
@@ -133,10 +152,22 @@ export interface Store<V> {
   init(session: string): Promise<void>;
   /**
    * Reopens the stored session, and returns its ID. Returns `undefined` if there is none, or if the
-   * store could have missed a later login, as in a worker. The data then remains for `init`.
+   * store could have missed a later login. The data then remains for `init`. That happens:
+   *
+   * - in a web worker or service worker, which cannot read `localStorage`;
+   * - if `localStorage` or Cache Storage cannot be read, or their records of the login disagree;
+   * - if a private window of WebKit has dropped such a record;
+   * - if the database was deleted, but the record remains;
+   * - after some upgrades, which `docs/reference/releases.md` describes.
    */
   restoreSession(): Promise<string | undefined>;
-  /** Ends the session in every tab, and deletes its entries and queued writes. */
+  /**
+   * Ends the session in every tab, aborts its loads, and deletes its entries and queued writes.
+   * Until a tab opens a session again, its loads and writes reject.
+   *
+   * If IndexedDB fails, the call still resolves and sets `status.storageError`. A database that
+   * fails to open is deleted, and its queued writes may then not reach `onDiscard`.
+   */
   logout(): Promise<void>;
   /** Releases this tab's connections. Stored data remains. */
   close(): Promise<void>;
@@ -147,6 +178,12 @@ export interface Store<V> {
   /**
    * Returns the cached value at once, and reloads it in the background if it is stale. Waits for
    * `loader` on a miss. Concurrent calls in one tab share one load.
+   *
+   * If the key is invalidated during a load, the tab loads it once more. After three such loads in
+   * a row, the call returns the last result as stale.
+   *
+   * If the reload of a stale value fails, `refreshing` rejects. A failed load is retried by calling
+   * the key's subscriber, with a backoff from 250 ms to 30 s. Without a subscriber, it is not.
    */
   load(key: string, loader: Loader<V>, options?: EntryOptions): Promise<Loaded<V>>;
   /** Caches a value in this browser, without sending it. Use `load` for values from the server. */
@@ -157,7 +194,8 @@ export interface Store<V> {
   purge(): Promise<void>;
   /**
    * Queues a write, and resolves once it is on disk. Rejects if it cannot be stored. `base` and
-   * `tags` default to those of the cached entry.
+   * `tags` default to those of the cached entry. If an earlier write of the key is still queued,
+   * the backend's reply to it becomes the `base`, so that consecutive edits do not conflict.
    */
   mutate(
     key: string,

@@ -19,6 +19,9 @@ type Message = "joined" | [event: InvalidationEvent, after: string | undefined];
  * Calls `listener` for each event from `url`, and reconnects until the returned function is called.
  * In a browser, all watchers of the same URL and user share one connection.
  *
+ * That connection cannot replay events for one tab. A tab receives a `reset` if it missed events
+ * while frozen, starts at another cursor than the others, or falls 1,000 events behind.
+ *
  * The next event waits for the promise that `listener` returns. If `listener` fails, it receives
  * `lost`, and then the event's invalidations again.
  */
