@@ -338,9 +338,13 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// the delay plus 0.2 s, and the old value can be served until then.
     ///
     /// Hits cost the same, but each peer reloads a changed key once more, even if it wrote or was
-    /// pushed the value. The cache is also emptied one delay after it is built, and whenever its
-    /// pending repeats exceed 4 MiB. [Local](Self::local) caches and
-    /// [warm restarts](crate::MeshBuilder::resume) refuse this setting.
+    /// pushed the value, and `once_per_cluster` shares fewer loads. The cache is also emptied one
+    /// delay after it is built or its peer joins, and the warm-up of a store-backed cache waits for
+    /// that. Pending repeats take up to 4 MiB, or about 400,000 keys per delay. The excess is
+    /// repeated as an invalidation of the whole cache.
+    ///
+    /// [Local](Self::local) caches and [warm restarts](crate::MeshBuilder::resume) refuse this
+    /// setting.
     #[doc(alias("double_delete", "replica_lag"))]
     pub const fn repeat_after(mut self, delay: Duration) -> Self {
         self.config.repeat_after = Some(delay);
@@ -423,7 +427,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// with [`Unconfirmed`](crate::Unconfirmed).
     ///
     /// Defaults to 30 seconds. It must not be zero, and values above one hour are treated as one
-    /// hour. It includes the time in the publish queue.
+    /// hour. It includes the time in the publish queue. The wait covers everything that this peer
+    /// queued earlier, even if the write has high priority.
     pub const fn immediate_timeout(mut self, timeout: Duration) -> Self {
         self.config.immediate_timeout = Some(timeout);
         self
@@ -641,6 +646,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<Versioned<V>> {
     ///
     /// If `encode` panics, the panic reaches the writer and the key is invalidated. If `decode`
     /// panics, the key stays uncached. Each cache queues at most 16 MiB of values for decoding.
+    /// One thread decodes for the whole process, so a slow codec delays the new values of all
+    /// caches, but not the removal of the old ones.
     ///
     /// # Examples
     ///

@@ -137,6 +137,8 @@ use crate::types::{Figure, Rules};
 /// stops storing values. A cache with a maximum weight also stops if more than 4,096 queued values
 /// weigh too much in total. A write then only invalidates, and at the end of the call the caller
 /// waits for another thread to drop the rejected value, unless that `Drop` blocks for a second.
+/// Rejected values then accumulate without limit, whatever the capacity and maximum weight, and the
+/// peer reports the finding `process`. Keep long waits out of `Drop`.
 ///
 /// # Forking
 ///
@@ -263,6 +265,10 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Tags are compared by hash. Two collide with a probability of about one in two billion, which
     /// causes an extra miss. A load is also not stored if one of its tags shares 16 hash bits with
     /// a tag invalidated while it ran.
+    ///
+    /// Until the sweep ends, a hit costs a lock and a lookup per tag if one of the entry's tags
+    /// shares 16 hash bits with a pending one. If about a million tags are pending, the whole cache
+    /// is invalidated instead.
     pub fn invalidate_tag<K: AsRef<[u8]>>(&self, tag: K) -> Invalidate<'_, K> {
         Invalidate::tag(self.target(), tag)
     }
@@ -271,6 +277,10 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// As with [`invalidate_tag`](Self::invalidate_tag), the cost does not depend on the number of
     /// matching entries. See also [`invalidate`](Self::invalidate).
+    ///
+    /// Until a background sweep has removed them, a hit on an older entry costs a lock and a
+    /// lookup. A cache tracks 10,000 pending prefixes of up to 300 bytes, or more if they are
+    /// shorter. Beyond that, the whole cache is invalidated instead.
     pub fn invalidate_prefix<K: AsRef<[u8]>>(&self, prefix: K) -> Invalidate<'_, K> {
         Invalidate::prefix(self.target(), prefix)
     }

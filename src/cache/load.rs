@@ -56,6 +56,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// - If the key is invalidated during the load, the callers already waiting receive the value,
     ///   but it is not stored. Later callers start a new load.
+    /// - A value's tags are known only when its load ends, so after a tag invalidation later
+    ///   callers may wait for the old load first. They then use the next one, even if that cannot
+    ///   be stored either, so a caller waits for two loads at most.
     /// - With [`max_staleness`](super::CacheBuilder::max_staleness), a caller does not join a load
     ///   whose result could be too stale for it.
     /// - A value that alone exceeds the cache's maximum weight is returned but not stored.

@@ -178,10 +178,14 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
 /// # Dropping
 ///
 /// After an error, a panic or a cancelled future, the source may have changed, or may still commit.
-/// Dropping the guard therefore invalidates the key on all peers at once, and seven more times over
-/// 36 seconds. That covers a commit within 30 seconds of the drop. Further drops of the key share
-/// those invalidations. If the peer leaves earlier, it invalidates the key a last time and logs a
-/// warning.
+/// Dropping the guard therefore invalidates the key on all peers at once, and again after 1, 2, 4,
+/// 8, 16, 34 and 36 seconds. That covers a commit within 30 seconds of the drop. Further drops of
+/// the key share those invalidations.
+///
+/// If the peer leaves earlier, it invalidates the key a last time, logs a warning and counts the
+/// write in `LeaveReport::writes_in_doubt`. A later commit is then covered only within the readers'
+/// `repeat_after`. A write that is still open gets half a second to end before its key is
+/// invalidated, unless its runtime shuts down first and drops it.
 ///
 /// A peer tracks about 12,000 such keys per namespace in 4 MiB, or fewer with full keys or reasons.
 /// Beyond that it logs a warning, and invalidates that whole namespace within 46 seconds instead.
@@ -361,6 +365,10 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// is long or must not commit unprotected. It publishes the write's invalidation, which peers
     /// repeat after their delay, and waits until one of them has it. If no other member is known,
     /// it succeeds at once. End the write as usual afterwards.
+    ///
+    /// Any peer can acknowledge an announcement, even one that lacks the cache. A process whose
+    /// seeds have never answered cannot tell whether it is alone, so its announcements succeed, but
+    /// are logged and counted as failures.
     ///
     /// # Errors
     ///

@@ -200,7 +200,8 @@ impl Mesh {
     /// Returns a builder for a standalone mesh, which has one peer and uses no network.
     ///
     /// Use it in tests and single-process programs. Code written against a standalone mesh runs
-    /// unchanged on a networked one.
+    /// unchanged on a networked one. Network settings are ignored with a warning, and `members` is
+    /// empty. `leave` ends the watches, but the caches keep working.
     pub fn standalone(cluster: impl Into<String>) -> MeshBuilder {
         MeshBuilder::new(cluster.into(), true)
     }

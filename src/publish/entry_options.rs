@@ -25,12 +25,27 @@ enum Tag {
 ///
 /// An entry can have at most 64 tags, dependencies and leases in total.
 ///
-/// If the options have none, the value keeps those of the entry that it replaces. A written value
-/// is then also removed by any tag invalidation, cascade or end of a lease in its cache, because a
-/// load might have attached it. That does not apply while only writes have attached anything.
+/// # Values without tags
 ///
-/// Attachments belong to one peer's copy, so set them in the loader too. A cache logs a warning if
-/// it uses attachments that some of its values may lack.
+/// Tags belong to one peer's copy of a value, so attach them in every load and every write. These
+/// rules apply equally to dependencies and leases.
+///
+/// - A value that is stored without tags keeps those of the entry that it replaces, if any.
+/// - A value that was loaded without its tag stays cached when that tag is invalidated.
+/// - A value that was written or pushed without tags is removed by every tag invalidation, cascade
+///   or end of a lease in its cache, because a load might have attached that tag. After a lease
+///   expires, the removal takes about a second.
+/// - The exception is a plain `Cache` in which some writes pass tags, no load does, and
+///   `write_through` is not used. It assumes that a write without tags is deliberate, and keeps the
+///   value.
+///
+/// A cache that uses tags logs one warning if it also uses calls that cannot attach any, such as
+/// `read_through`, if none of its loaders attaches any, or if the exception applies. Ignore the
+/// warning if those values need no tags. A loader that tags only some values causes no warning.
+///
+/// As a safeguard, a cache remembers up to 4,096 keys that had tags. If a call that causes the
+/// warning stores one of those keys without any, every later tag invalidation removes that value,
+/// and all values from loads that cause the warning. The hit rate drops until you attach the tags.
 ///
 /// # Examples
 ///
