@@ -97,7 +97,7 @@ test_compat() {
 # the second one's build.
 newest_python=,3.14
 
-tools[python]="mysql-8.4 postgres python3 python3-dev python3.14 redis-server"
+tools[python]="curl mysql-8.4 postgres python3 python3-dev python3.14 redis-server"
 build_python() {
   compile_agent
   step "python: build and install the wheel" \
@@ -110,7 +110,7 @@ test_python() {
   step "python: services on the newest Django" scripts/test-python.sh --python=3.14 services
 }
 
-tools[interpreters]="mysql-9.6 postgres python3 python3.10 python3.14 redis-server"
+tools[interpreters]="curl mysql-9.6 postgres python3 python3.10 python3.14 redis-server"
 build_interpreters() {
   compile_agent
   step "interpreters: build and install the wheel" \
@@ -119,7 +119,7 @@ build_interpreters() {
 }
 test_interpreters() { MYSQLD=mysql-9.6 step "interpreters" scripts/test-python.sh --python=3.10,3.14 test; }
 
-tools[node]="root node postgres python3 python3-dev"
+tools[node]="root curl node postgres python3 python3-dev"
 build_node() {
   step "node: build" cargo build --locked -p weft-features -p weft-agent -p weft-node-peer --bins --examples
   # The suite `python` has installed the same wheel if it came first, and its tests may be running.

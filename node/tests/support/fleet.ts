@@ -14,7 +14,7 @@ const NOBODY = 65_534;
 export const HOSTS = [0, 1, 2];
 
 /** Starts a process that holds a network namespace. Returns the prefix of commands that run there. */
-async function namespace(): Promise<{ holder: Child; enter: string[] }> {
+export async function namespace(): Promise<{ holder: Child; enter: string[] }> {
   const holder = new Child(["unshare", "--net", "cat"]);
   await holder.ask("0");
   return { holder, enter: ["nsenter", `--net=/proc/${holder.process.pid}/ns/net`] };
