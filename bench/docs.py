@@ -12,7 +12,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from docgen import markdown, runner, tables
+from docgen import headlines, markdown, runner, tables
 from docgen.catalog import BENCHMARKS, CHURN, JSON
 from docgen.runner import ROOT, BenchmarkError, Run
 
@@ -69,9 +69,9 @@ def publish(commit: str, only: Sequence[str] | None = None) -> list[str]:
             blocks[name] += f"\n\nCommit `{commit}`; {', '.join([run.machine, *run.servers])}."
     else:
         blocks["origin"] = origin(list(runs.values()))
-    headlines = tables.headlines({name: run.output for name, run in runs.items()})
+    readme = headlines.render({name: run.output for name, run in runs.items()})
     write_blocks(PAGE, blocks)
-    write_blocks(README, headlines)
+    write_blocks(README, readme)
     for name in names:
         copy_plots(commit, name)
     return []
@@ -151,8 +151,9 @@ def parse_arguments() -> argparse.Namespace:
     options = parser.parse_args()
     if options.traces and not options.traces.is_dir():
         parser.error(f"--traces: {options.traces} is not a directory")
-    if options.partial and len(tables.SPEED_HEADLINE & selection(options)) == 1:
-        parser.error("--partial: invalidation and hosts share a table; select both or neither")
+    for _, names in headlines.BLOCKS.values():
+        if options.partial and 0 < len(selection(options) & set(names)) < len(names):
+            parser.error(f"--partial: the README compares {','.join(names)}; select all or none")
     return options
 
 

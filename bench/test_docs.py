@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import docs
-from docgen import markdown, runner, tables
+from docgen import headlines, markdown, runner, tables
 from docgen.catalog import BENCHMARKS, DEFAULT_SCENARIOS, Benchmark
 from docgen.runner import BenchmarkError
 
@@ -42,10 +42,24 @@ class GeneratorTest(unittest.TestCase):
 
     def test_readme_repeats_the_figures_of_the_page(self) -> None:
         page, readme = (blocks_of(path) for path in (docs.PAGE, docs.README))
-        assert readme["staleness"] in page["staleness"]
-        figures = re.findall(r"\| [\d,.]+ ", readme["speed"])
-        assert figures
-        assert all(figure in page["invalidation"] + page["hosts"] for figure in figures)
+        assert readme.keys() == headlines.BLOCKS.keys()
+        for block, count in (("hits", 7), ("speed", 6)):
+            figures = re.findall(r"\b\d+(?:[,.]\d+)*\b(?! µs apart)", readme[block])
+            tables_of_page = "".join(page[name] for name in headlines.BLOCKS[block][1])
+            assert len(figures) == count
+            assert all(f"| {figure} |" in tables_of_page for figure in figures)
+
+    def test_readme_summarises_the_staleness_of_the_page(self) -> None:
+        page, readme = (blocks_of(path)["staleness"] for path in (docs.PAGE, docs.README))
+        lines = (line for line in page.splitlines() if line.startswith("| "))
+        (_, *systems), _, *rows = (line[2:-2].split(" | ") for line in lines)
+        trials = []
+        for fault, *cells in rows:
+            for system, text in zip(systems, cells, strict=True):
+                counts = (part.replace(",", "").split(" ", 1) for part in text.split(", "))
+                fields = {name.replace(" ", "_"): int(count) for count, name in counts}
+                trials.append(json.dumps({"fault": fault, "system": system} | fields))
+        assert readme.strip() == headlines.staleness("\n".join(trials))
 
     def test_skipping_a_benchmark_without_figures_only_warns(self) -> None:
         with patch("sys.argv", ["docs", "--skip", "build,churn"]), patch.object(docs, "say") as say:
@@ -70,7 +84,7 @@ class GeneratorTest(unittest.TestCase):
         # This file runs without pytest.
         with arguments, patch("sys.stderr"), self.assertRaises(SystemExit):  # noqa: PT027
             docs.parse_arguments()
-        assert tables.headlines({"defaults": ""}) == {}
+        assert headlines.render({"lists": ""}) == {}
 
     def test_printed_targets_are_omitted(self) -> None:
         printed = markdown.table(["a", "b", "Target for b", "Met"], [["x", 2, "at most 1", False]])
@@ -93,7 +107,7 @@ class PublicationTest(unittest.TestCase):
         self.enterContext(patch.dict(BENCHMARKS, fakes, clear=True))
         self.enterContext(patch.object(docs, "say"))
         self.enterContext(patch.object(runner, "check_sources"))
-        self.enterContext(patch.object(tables, "headlines", return_value={"speed": "fast"}))
+        self.enterContext(patch.object(headlines, "render", return_value={"speed": "fast"}))
         self.machine = self.enterContext(patch.object(runner, "machine", return_value="a CPU"))
         self.before = docs.PAGE.read_text(), docs.README.read_text()
 

@@ -2,8 +2,8 @@
 //!
 //! All of them are hidden from the documentation. The `Held` names are plain aliases, and the rest
 //! are deprecated. Fields and enum variants cannot be declared outside their types, so those are
-//! declared there and filled in here. The `sim::storm` module is declared in `sim`. `CHANGELOG.md`
-//! lists the replacements.
+//! declared there and filled in here. The `sim::storm` module is declared in `sim`.
+//! `docs/reference/releases.md` lists the replacements.
 
 #![expect(deprecated, reason = "this module implements the deprecated names")]
 

@@ -10,8 +10,6 @@ from .markdown import cell, table
 
 # The benchmarks also print their developers' targets, which the pages omit.
 TARGET_HEADINGS = ("Target", "At most", "Met")
-# The benchmarks that share the README's table of speeds.
-SPEED_HEADLINE = frozenset({"invalidation", "hosts"})
 SYSTEMS = {
     "weft-sealed": "Weft, encrypted",
     "weft": "Weft",
@@ -219,29 +217,6 @@ def staleness(output: str) -> str:
         faults.setdefault(trial["fault"], {})[trial["system"]] = text
     systems = next(iter(faults.values()), {})
     return table(["Fault", *systems], ([fault, *row.values()] for fault, row in faults.items()))
-
-
-def speed(invalidation: str, hosts: str) -> str:
-    (full_speed,) = (systems_in(it) for it in json_lines(invalidation) if not it["rate"])
-    columns = {
-        "System": "name",
-        "Invalidations/s at full speed": "full_speed.records_per_second",
-        "Bytes each at full speed": "full_speed.wire_bytes_per_record",
-        "p50 latency at 1,000/s with hosts 250 µs apart, µs": "apart.latency_us.p50",
-    }
-    rows = [
-        {"name": name, "full_speed": full_speed[name], "apart": apart}
-        for name, apart in systems_in(json.loads(hosts)).items()
-    ]
-    return records(columns, rows)
-
-
-def headlines(outputs: Mapping[str, str]) -> dict[str, str]:
-    """Returns those of the README's blocks that show these benchmarks."""
-    blocks = {"staleness": staleness(outputs["staleness"])} if "staleness" in outputs else {}
-    if SPEED_HEADLINE & outputs.keys():
-        blocks["speed"] = speed(outputs["invalidation"], outputs["hosts"])
-    return blocks
 
 
 RENDERERS: dict[str, Callable[[str], str]] = {

@@ -9,7 +9,7 @@ from typing import Any, Literal
 from . import _native
 
 Outcome = Literal["hits", "misses", "bypasses", "fills"]
-# The guide explains each of these.
+# The troubleshooting page explains each of these.
 Reason = Literal[
     "off",
     "joining",

@@ -23,6 +23,7 @@ pages! {
     Database: "docs/guide/database.md",
     Invalidation: "docs/guide/invalidation.md",
     Loading: "docs/guide/loading.md",
+    Postgres: "docs/guide/postgres.md",
     Redis: "docs/guide/redis.md",
     Regions: "docs/guide/regions.md",
     ReplicatedValues: "docs/guide/replicated-values.md",

@@ -111,10 +111,10 @@ settings! {
     MIN_REPLICAS = flag("resp-min-replicas", Number, "COUNT"),
     min_replicas: usize = count(Config::default().min_replicas_to_write, 0)
         => print::literal(min_replicas);
-    /// Declare that no other region runs release fc357ba
+    /// Declare that all other regions run version 0.1.1 or later
     ///
     /// With --separate-regions, new small collections are then packed, which saves most of their
-    /// memory. That release cannot read them. Set it on all agents of all regions.
+    /// memory. Earlier releases cannot read them. Set it on all agents of all regions.
     REGIONS_UPGRADED = flag("resp-regions-upgraded", Switch, "BOOL"),
     regions_upgraded: bool = switch() => print::literal(regions_upgraded);
     /// Keyspace events to publish, as in notify-keyspace-events [default: none]

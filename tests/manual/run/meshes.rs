@@ -21,7 +21,7 @@ fn seed() -> Mesh {
 fn readme_invalidates_the_key_on_another_peer() {
     let seed = seed();
     let mut batches = seed.watch_batches();
-    example!("readme-example")().unwrap();
+    example!("readme-rust")().unwrap();
     let is_invalidated = || {
         let Some(Some(WatchBatch::Applied(batch))) = batches.next().now_or_never() else {
             return false;

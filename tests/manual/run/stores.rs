@@ -21,7 +21,7 @@ async fn stored_cache_and_follower_work_with_postgres() {
         let event = watch.next().now_or_never().flatten();
         matches!(event, Some(WatchEvent::Applied(record)) if record.kind == RecordKind::Key)
     });
-    let follow = example!("stores-change-data-capture");
+    let follow = example!("postgres-follow-from-a-rust-service");
     tokio::select! {
         () = follow(&mesh, &pool) => panic!("the follower stopped"),
         () = notified => {}

@@ -24,7 +24,19 @@ fn deployment_guide_works_as_written() {
         section(&mut page, &mut hosts);
         hosts.kill_agents(&NAMES);
     }
+    kubernetes(&mut page);
     page.finish(NOT_RUN);
+}
+
+/// Checks that the excerpts are from the manifest that the suite `containers` runs.
+fn kubernetes(page: &mut Page) {
+    let manifest = read("examples/containers/kubernetes/shop.yaml");
+    for text in ["publishNotReadyAddresses", "enableServiceLinks", "initContainers"] {
+        let mut lines = manifest.lines();
+        for line in page.take(text).text.lines() {
+            assert!(lines.any(|it| it == line), "shop.yaml lacks {line:?} at this position");
+        }
+    }
 }
 
 fn one_machine(page: &mut Page, hosts: &mut Machines) {

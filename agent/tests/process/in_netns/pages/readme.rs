@@ -1,4 +1,4 @@
-//! The README's commands for several hosts, and what an operator sees after omitting a flag.
+//! The commands that start agents on several hosts, and what an operator sees after omitting a flag.
 
 use std::fs;
 
@@ -11,9 +11,14 @@ const NOT_RUN: &[(&str, &str)] = &[
 ];
 
 #[test]
+fn readme_has_no_untested_command() {
+    Page::open("README.md").finish(NOT_RUN);
+}
+
+#[test]
 #[ignore = "needs root"]
-fn readme_commands_share_a_value_and_a_lock() {
-    let (mut page, mut hosts) = (Page::open("README.md"), Machines::new());
+fn commands_for_other_languages_share_a_value_and_a_lock() {
+    let (mut page, mut hosts) = (Page::open("docs/guide/other-languages.md"), Machines::new());
     let (start, usage) = (page.take("weft agent "), page.take("weft lock "));
     let log = tempfile::NamedTempFile::new().expect("a file");
     // The pause gives the other hosts time to overlap, if the lock lets them.
@@ -28,7 +33,7 @@ fn readme_commands_share_a_value_and_a_lock() {
     let mut turns = Vec::from_iter(lines.chunks(2));
     turns.sort_unstable();
     assert_eq!(turns, NAMES.map(|name| [name, name]));
-    page.finish(NOT_RUN);
+    page.finish(&[]);
 }
 
 #[test]
