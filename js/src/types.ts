@@ -179,8 +179,8 @@ export interface Store<V> {
    * Returns the cached value at once, and reloads it in the background if it is stale. Waits for
    * `loader` on a miss. Concurrent calls in one tab share one load.
    *
-   * If the key is invalidated during a load, the tab loads it once more. After three such loads in
-   * a row, the call returns the last result as stale.
+   * If the key is invalidated during a load, the tab loads it again. If that happens to three loads
+   * in a row, the call returns the last result as stale.
    *
    * If the reload of a stale value fails, `refreshing` rejects. A failed load is retried by calling
    * the key's subscriber, with a backoff from 250 ms to 30 s. Without a subscriber, it is not.

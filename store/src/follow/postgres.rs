@@ -52,9 +52,9 @@ const TRIGGERS: &str = "
 ///
 /// # Failover
 ///
-/// Several processes can follow the same channel. One publishes the invalidations. If it stops,
-/// another takes over within five seconds and publishes the changes it received in the meantime.
-/// Followers exchange heartbeats on a separate channel whose name starts with `weft:`.
+/// Several processes can follow the same channel. One in each region publishes the invalidations.
+/// If it stops, another takes over within five seconds and publishes the changes it received in the
+/// meantime. Followers exchange heartbeats on a separate channel whose name starts with `weft:`.
 ///
 /// If no follower was listening throughout, as on first start or after a database restart, changes
 /// may have been missed. The whole namespace is then [soft-invalidated](weft::Invalidate::soft),
