@@ -102,11 +102,14 @@ class Cache:
         are returned with a warning. Callers do share an `itertools.count`, a `cycle` or a named
         temporary file, also with a warning.
 
-        Put other decorators above this one. If one is below it, templates name the parameters that
-        callers pass, and no key includes a value that the decorator supplies. Weft recognises a
-        wrapper that calls `function(session, *args, **kwargs)`. Give such a function a template,
-        because its default key can have extra fields and slower hits. Only a key function can use
-        a wrapper's own keyword arguments, or any own argument of an unrecognised wrapper.
+        If another decorator is below this one, templates name the parameters that callers pass,
+        and no key includes a value that the decorator supplies. If the result depends on that
+        value, put the decorator above. Its wrapper then hides methods such as `invalidate`.
+
+        Weft recognises a wrapper below that calls `function(session, *args, **kwargs)`. Give such
+        a function a template, because its default key can have extra fields and slower hits. Only
+        a key function can use a wrapper's own keyword arguments, or any own argument of an
+        unrecognised wrapper.
         """
         if isinstance(function, str):
             raise TypeError(f"give the template by name: cached(key={function!r})")

@@ -149,7 +149,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// # Errors
     ///
-    /// - [`NotConnected`](io::ErrorKind::NotConnected) if this peer has not joined the mesh yet.
+    /// - [`NotConnected`](io::ErrorKind::NotConnected) if this peer has not joined the mesh yet,
+    ///   which includes a peer that has never met another.
     /// - [`Unsupported`](io::ErrorKind::Unsupported) in a standalone mesh, for a local cache, and
     ///   after [`leave`](crate::Mesh::leave).
     /// - [`AlreadyExists`](io::ErrorKind::AlreadyExists) if `path` holds another kind of file, or a
