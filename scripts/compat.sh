@@ -7,7 +7,7 @@
 #   scripts/compat.sh build [RELEASE...]   only builds the tests, and target/compat/RELEASE/weft
 #   scripts/compat.sh test [RELEASE...]    only tests what was built
 #
-# RELEASE is a commit, `latest` or `older`. It is built once, from the repository's history.
+# RELEASE is a commit. It is built once, from the repository's history.
 # Exit codes: 0 all passed, 1 a build or a test failed, 2 a wrong argument or a missing commit.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -24,8 +24,6 @@ releases=()
 for arg in "$@"; do
   case $arg in
     build | test) only+=$arg ;;
-    latest) releases+=("${RELEASES[0]}") ;;
-    older) releases+=("${RELEASES[@]:1}") ;;
     -h | --help) usage ;;
     *)
       [[ " ${RELEASES[*]} " == *" ${arg:0:7} "* ]] || die "unknown release: $arg (known: ${RELEASES[*]})"
@@ -85,10 +83,7 @@ run() {
 
 if [ "$only" != test ]; then
   mkdir -p target/compat
-  build_programs --package=weft-{agent,bench-staleness} --test={process,staleness} \
-    > "$scratch/programs" || exit 1
-  # Another suite may be reading the list.
-  cmp --silent "$scratch/programs" "$programs" || cp "$scratch/programs" "$programs"
+  build_programs --package=weft-{agent,bench-staleness} --test={process,staleness} > "$programs" || exit 1
   for release in "${releases[@]}"; do build "$release"; done
 fi
 if [ "$only" != build ]; then

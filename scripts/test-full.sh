@@ -6,18 +6,19 @@
 #   lint            the formatters, linters and type checkers that compile no Rust
 #   clippy          Clippy, the order of layers, and the Rust API of every release
 #   agents          agents with servers, in network namespaces or alone on the machine (root)
-#   servers         stores, brokers, sinks, sources and Redis commands, alone and on real servers
+#   servers         stores, brokers, sinks and Redis commands, alone and on real servers
+#   sources         agents that follow PostgreSQL, with standbys, migrations and faults
 #   mysql           the SQL store on the newest MySQL
 #   clusters        brokers, sinks and locks on NATS and Redis clusters that lose a server
-#   compat          the files of all releases, and a rolling upgrade from the latest
+#   compat          the files and public names of all releases
 #   python          the Python package, also in real servers with PostgreSQL, and on MySQL
 #   node            the Node.js package, with agents, PostgreSQL, and Rust and Python peers (root)
 #   counts          the instructions of a cache miss
-#   interpreters    the Python package on the oldest and the newest Python, with the newest MySQL
+#   interpreters    the Python package on the oldest and the newest Python, Django and SQLAlchemy
 #   sweeps          every fixed seed of the long sweeps, and the slow simulations
 #   clients         Redis clients and frameworks (root)
 #   browsers        the dashboard and the browser store (root)
-#   old-releases    mixed versions with the earlier releases
+#   old-releases    mixed versions, a rolling upgrade and a rollback with each release
 #   docs            the manual's examples and links, rustdoc and the demo
 #   benchmarks      the tests of the benchmarks (root)
 #   platforms       macOS, smaller feature sets, packages and the Vagrantfile

@@ -1,16 +1,14 @@
 #!/usr/bin/env bash
 # Tests the Python package as an installed wheel, on `python3` and on Python 3.10 and 3.14.
 #
-#   scripts/test-python.sh [OPTION...] [STEP...]   by default the first three steps
+#   scripts/test-python.sh [OPTION...] [STEP...]   by default all steps
 #
 #   install   builds an unoptimised wheel, and installs it under target/python
 #   lint      runs ruff, and mypy on the source
 #   test      runs pytest, with the options in PYTEST_ADDOPTS (-n0 runs one test at a time); run
 #             `cargo build` first
-#   services  runs only the tests of the Django and FastAPI shops, which `test` includes
 #
-# Python 3.11 and older also run the tests of Django and SQLAlchemy with their oldest supported
-# releases, which predate later interpreters.
+# Python 3.10 also runs the tests of Django and SQLAlchemy with their oldest supported releases.
 #
 #   --full             runs the other tests with real servers (gunicorn, uvicorn, uWSGI, Celery and
 #                      PostgreSQL) on every interpreter, instead of only on `python3`
@@ -41,7 +39,7 @@ orm_tests=(python/tests/test_{copies,django*,drivers,hooks,independence,mysql,se
 
 runs_servers() { [[ $1 == default || $is_full == yes ]]; }
 
-runs_oldest() { "$(venv_of "$1")/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 12))'; }
+runs_oldest() { [[ $1 == 3.10 ]]; }
 
 need_environment() {
   [ -x "$(venv_of "$1")/bin/pytest" ] || die "$(venv_of "$1") is missing; run scripts/test-python.sh install"
@@ -97,19 +95,10 @@ run_test() {
   summary
 }
 
-run_services() {
-  local version
-  for version in "${versions[@]}"; do
-    need_environment "$version"
-    pytest_step "$version" services python/tests/test_services.py
-  done
-  summary
-}
-
 steps=()
 for arg in "$@"; do
   case $arg in
-    install | lint | test | services) steps+=("$arg") ;;
+    install | lint | test) steps+=("$arg") ;;
     --full) is_full=yes ;;
     --python=?*) IFS=, read -ra versions <<< "${arg#*=}" ;;
     -h | --help) usage ;;

@@ -59,19 +59,24 @@ build_agents() {
 test_agents() { step "agents" nextest_run agents 'not test(::released::)' --run-ignored only; }
 
 tools[servers]="cargo-nextest curl kcat mariadbd memcached mysql-8.4 nats-server nginx openssl pgbouncer
-  postgres postgres-18 redis-8.8 redis-server valkey-9.1 varnishd weed"
+  postgres redis-8.8 redis-server valkey-9.1 varnishd weed"
 build_servers() {
-  step "servers: build" nextest_build servers --package=weft-{agent,bench-staleness,broker,resp,store} \
-    --test={brokers,differential,sinks,source,staleness,stores}
+  step "servers: build" nextest_build servers --package=weft-{bench-staleness,broker,resp,store} \
+    --test={brokers,differential,sinks,staleness,stores}
   step "servers: build the unit tests" nextest_build units "${server_libraries[@]}" --tests
 }
 test_servers() {
   step "servers: unit tests" nextest_run units 'all()'
-  step "servers" nextest_run servers 'not binary(source)'
-  # These use a core for under a fifth of their time.
-  step "servers: source" nextest_run servers 'binary(source)' --test-threads 8
-  POSTGRES_BIN=$(realpath target/tools/postgres-18/bin) step "servers: convergence on PostgreSQL 18" \
-    nextest_run servers 'binary(source) and test(/^convergence::/)' --test-threads 8
+  step "servers" nextest_run servers 'all()'
+}
+
+tools[sources]="cargo-nextest curl openssl pgbouncer postgres postgres-18"
+build_sources() { step "sources: build" nextest_build sources -p weft-agent --test source; }
+# These mostly wait for timers.
+test_sources() {
+  step "sources" nextest_run sources 'all()' --test-threads 8
+  POSTGRES_BIN=$(realpath target/tools/postgres-18/bin) step "sources: convergence on PostgreSQL 18" \
+    nextest_run sources 'test(/^convergence::/)' --test-threads 8
 }
 
 tools[mysql]="cargo-nextest mysql-9.6 openssl"
@@ -84,38 +89,20 @@ build_clusters() { step "clusters: build" nextest_build clusters -p weft-broker 
 test_clusters() { step "clusters" nextest_run clusters 'test(/^clusters::/)' --run-ignored only --test-threads 8; }
 
 tools[compat]="cargo-nextest postgres redis-server"
-build_compat() {
-  step "compat: build" nextest_build compat --package=weft-{agent,compat} --test={compat,process}
-  step "compat: build the latest release" scripts/compat.sh build latest
-}
-test_compat() {
-  step "compat: files and names" nextest_run compat 'binary(compat) or test(::released::)' --run-ignored all
-  step "compat: mixed versions" scripts/compat.sh test latest
-}
+build_compat() { step "compat: build" nextest_build compat --package=weft-{agent,compat} --test={compat,process}; }
+test_compat() { step "compat" nextest_run compat 'binary(compat) or test(::released::)' --run-ignored all; }
 
-# Both Python suites use 3.14. Only the first installs it, because its tests may be running during
-# the second one's build.
-newest_python=,3.14
-
-tools[python]="curl mysql-8.4 postgres python3 python3-dev python3.14 redis-server"
+tools[python]="curl mysql-8.4 postgres python3 python3-dev redis-server"
 build_python() {
   compile_agent
-  step "python: build and install the wheel" \
-    scripts/test-python.sh "--python=default$newest_python" install
-  newest_python=
+  step "python: build and install the wheel" scripts/test-python.sh --python=default install
 }
-test_python() {
-  step "python" scripts/test-python.sh --python=default test
-  # The newest Django needs a newer interpreter.
-  step "python: services on the newest Django" scripts/test-python.sh --python=3.14 services
-}
+test_python() { step "python" scripts/test-python.sh --python=default test; }
 
 tools[interpreters]="curl mysql-9.6 postgres python3 python3.10 python3.14 redis-server"
 build_interpreters() {
   compile_agent
-  step "interpreters: build and install the wheel" \
-    scripts/test-python.sh "--python=3.10$newest_python" install
-  newest_python=
+  step "interpreters: build and install the wheel" scripts/test-python.sh --python=3.10,3.14 install
 }
 test_interpreters() { MYSQLD=mysql-9.6 step "interpreters" scripts/test-python.sh --python=3.10,3.14 test; }
 
@@ -145,9 +132,9 @@ test_browsers() {
   step "browsers: store" scripts/test-browser.sh test bench
 }
 
-tools["old-releases"]=""
-build_old_releases() { step "old-releases: build" scripts/compat.sh build older; }
-test_old_releases() { step "old-releases" scripts/compat.sh test older; }
+tools["old-releases"]="postgres redis-server"
+build_old_releases() { step "old-releases: build" scripts/compat.sh build; }
+test_old_releases() { step "old-releases" scripts/compat.sh test; }
 
 tools[docs]="cargo-nextest mdbook postgres redis-server"
 build_docs() {

@@ -1,6 +1,6 @@
 //! Tests of the PostgreSQL source, with real agents, a real server and caches without expiry.
 //!
-//! `scripts/test-full.sh servers` runs them. `POSTGRES_BIN` selects another version of PostgreSQL.
+//! `scripts/test-full.sh sources` runs them. `POSTGRES_BIN` selects another version of PostgreSQL.
 
 #[expect(dead_code, reason = "shared with the target `process`")]
 #[path = "../process/agents.rs"]
