@@ -20,7 +20,7 @@ case "${0##*/} $1" in
   'crashing '*) exit 134 ;;
   'empty --list' | 'exiting --exact') ;;
   *--list) echo 'case: test' ;;
-  'passing '*) echo 'test result: ok. 1 passed; 0 failed; 0 ignored' ;;
+  'passing '* | process-*) echo 'test result: ok. 1 passed; 0 failed; 0 ignored' ;;
   'ignored '*) echo 'test result: ok. 0 passed; 0 failed; 1 ignored' ;;
   'failing '*) exit 101 ;;
 esac
@@ -45,6 +45,8 @@ for selection in --no-root quick mesh; do
   done
   expect 1 'found no test' empty scripts/test.sh $selection
 done
+# Each of the four builds lists both programs, and only the first build's agents on loopback run.
+expect 0 '5 passed' 'passing process-0f' scripts/test.sh
 expect 1 'add --ignored' ignored scripts/test.sh mesh
 expect 2 'unknown package' passing scripts/test.sh mush
 TEST_SEEDS=5..5 expect 2 'invalid TEST_SEEDS' passing scripts/test.sh mesh

@@ -50,7 +50,7 @@ build() { build_programs "${@:2}" > "$scratch/$1"; }
 run() { list_tests ${ignored:+"$ignored"} "$filter" < "$scratch/$1" | run_listed "$2"; }
 
 build_unit_tests() {
-  build_library_programs -p weft-agent -p weft-demo | grep -v '/deps/process-[^/]*$' | sort > "$scratch/unit"
+  build_library_programs -p weft-agent -p weft-demo | grep -v '/process-[^/]*$' | sort > "$scratch/unit"
 }
 
 builds() { step "build the unit tests" build_unit_tests; }
