@@ -23,7 +23,7 @@ run_tests() {
 # The basic tier's libraries, except weft-mesh, whose unit tests need `planted`.
 # shellcheck disable=SC2034 # read by the scripts that source this file
 libraries=(--package=weft-{cache,proto,strong,test-support})
-# The libraries whose tests are in the suite `servers`.
+# The libraries whose tests are in the suites `units` and `servers`.
 # shellcheck disable=SC2034 # as above
 server_libraries=(--package=weft-{broker,resp,store})
 

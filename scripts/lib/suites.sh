@@ -58,17 +58,17 @@ build_agents() {
 }
 test_agents() { step "agents" nextest_run agents 'not test(::released::)' --run-ignored only; }
 
+tools[units]="cargo-nextest"
+build_units() { step "units: build" nextest_build units "${server_libraries[@]}" --tests; }
+test_units() { step "units" nextest_run units 'all()'; }
+
 tools[servers]="cargo-nextest curl kcat mariadbd memcached mysql-8.4 nats-server nginx openssl pgbouncer
   postgres redis-8.8 redis-server valkey-9.1 varnishd weed"
 build_servers() {
   step "servers: build" nextest_build servers --package=weft-{bench-staleness,broker,resp,store} \
     --test={brokers,differential,sinks,staleness,stores}
-  step "servers: build the unit tests" nextest_build units "${server_libraries[@]}" --tests
 }
-test_servers() {
-  step "servers: unit tests" nextest_run units 'all()'
-  step "servers" nextest_run servers 'all()'
-}
+test_servers() { step "servers" nextest_run servers 'all()'; }
 
 tools[sources]="cargo-nextest curl openssl pgbouncer postgres postgres-18"
 build_sources() { step "sources: build" nextest_build sources -p weft-agent --test source; }
