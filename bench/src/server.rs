@@ -48,9 +48,7 @@ impl Server {
         let Some(name) = program(system) else { return Ok(Vec::new()) };
         let path = locate(name)?;
         let count = if system.has_regions() { 2 } else { 1 };
-        let endpoints: Vec<Endpoints<'_>> = (0..count)
-            .map(|index| Endpoints::new(hosts.get(index).copied()))
-            .collect::<Result<_, _>>()?;
+        let endpoints = Endpoints::choose(count, hosts)?;
         let mut servers = Vec::new();
         for (number, endpoint) in endpoints.iter().enumerate() {
             let mut command = Command::new(&path);
@@ -116,15 +114,21 @@ struct Endpoints<'a> {
 }
 
 impl<'a> Endpoints<'a> {
-    fn new(host: Option<&'a Host>) -> io::Result<Self> {
-        let ip = host.map_or(Ipv4Addr::LOCALHOST, |host| host.ip);
-        network::run_on(host, || {
-            // Bind all three at the same time, so that the ports differ.
-            let bind = || TcpListener::bind((ip, 0));
-            let listeners = [bind()?, bind()?, bind()?];
-            let [clients, servers, monitor] = listeners.each_ref().map(TcpListener::local_addr);
-            Ok(Self { host, clients: clients?, servers: servers?, monitor: monitor? })
-        })
+    /// Returns the endpoints of `count` servers, on `hosts` or on loopback.
+    fn choose(count: usize, hosts: &[&'a Host]) -> io::Result<Vec<Self>> {
+        // All ports stay bound until the last is chosen, so that they differ.
+        let mut listeners = Vec::new();
+        let mut bind = |host: Option<&Host>| {
+            let ip = host.map_or(Ipv4Addr::LOCALHOST, |host| host.ip);
+            let listener = network::run_on(host, || TcpListener::bind((ip, 0)))?;
+            listeners.push_mut(listener).local_addr()
+        };
+        (0..count)
+            .map(|index| {
+                let host = hosts.get(index).copied();
+                Ok(Self { host, clients: bind(host)?, servers: bind(host)?, monitor: bind(host)? })
+            })
+            .collect()
     }
 }
 
@@ -241,6 +245,8 @@ pub(crate) fn free_udp_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use super::*;
 
     #[test]
@@ -249,6 +255,13 @@ mod tests {
         addresses.sort_unstable();
         addresses.dedup();
         assert_eq!(addresses.len(), 20);
+    }
+
+    #[test]
+    fn servers_on_one_host_share_no_port() {
+        let endpoints = Endpoints::choose(60, &[]).expect("bind sockets");
+        let ports = endpoints.iter().flat_map(|it| [it.clients, it.servers, it.monitor]);
+        assert_eq!(ports.collect::<HashSet<_>>().len(), 180);
     }
 
     #[test]
