@@ -431,6 +431,15 @@ const BANS: &[Ban] = &[
 
 static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(|| source::read(ALL));
 
+/// Returns the part of [`SOURCES`] under `root`, because parsing takes most of these tests' time.
+fn sources_in(root: &str) -> &'static [Source] {
+    let prefix = format!("{root}/");
+    let is_inside = |source: &Source| source.path.starts_with(&prefix);
+    // They are sorted by path.
+    let mut runs = SOURCES.chunk_by(|a, b| is_inside(a) == is_inside(b));
+    runs.find(|run| is_inside(&run[0])).unwrap_or_else(|| panic!("add {root} to `ALL`"))
+}
+
 #[track_caller]
 fn assert_none(violations: impl IntoIterator<Item = String>) {
     let violations: Vec<String> = violations.into_iter().collect();
@@ -439,7 +448,7 @@ fn assert_none(violations: impl IntoIterator<Item = String>) {
 
 #[track_caller]
 fn assert_layered(root: &str, order: &[Layer]) {
-    let graph = Graph::new(&source::read(&[root]), root);
+    let graph = Graph::new(sources_in(root), root);
     assert!(!graph.edges.is_empty(), "no imports found under {root}");
     assert_none([layers::check_order(&graph, order), layers::check_cycles(&graph)].concat());
 }
@@ -457,7 +466,7 @@ fn core_reaches_services_only_through_the_boundary() {
         exempt: ON_TOP,
         members: &["replicas", "extensions"],
     };
-    assert_none(boundary.check(&source::read(&["src"]), "src"));
+    assert_none(boundary.check(sources_in("src"), "src"));
 }
 
 #[test]
@@ -505,7 +514,7 @@ fn tools_have_no_import_cycles() {
         "bench/staleness/src",
         "bench/strong/src",
     ]
-    .map(|root| Graph::new(&source::read(&[root]), root));
+    .map(|root| Graph::new(sources_in(root), root));
     assert_none(graphs.iter().flat_map(layers::check_cycles));
 }
 
