@@ -280,8 +280,10 @@ class DaemonSet(Agents):
 
     def select_node(self, namespace: str, workload: str, node: str | None) -> None:
         patch = {"spec": {"template": {"spec": {"nodeSelector": {HOSTNAME: node}}}}}
-        kubectl("patch", f"--namespace={namespace}", workload, f"--patch={json.dumps(patch)}")
-        self.settle()
+        target = (f"--namespace={namespace}", workload)
+        kubectl("patch", *target, f"--patch={json.dumps(patch)}")
+        # This adds nodes during an update, which can stall it. The remedy is in troubleshooting.md.
+        self.settle(lambda: kubectl("annotate", "--overwrite", *target, f"resync={time.time()}"))
 
 
 class Voters(Agents):
