@@ -83,7 +83,10 @@ run() {
 
 if [ "$only" != test ]; then
   mkdir -p target/compat
-  build_programs --package=weft-{agent,bench-staleness} --test={process,staleness} > "$programs" || exit 1
+  build_programs --package=weft-{agent,bench-staleness} --test={process,staleness} \
+    > "$scratch/programs" || exit 1
+  # A failed build must keep the list, which another run may be using.
+  cp "$scratch/programs" "$programs"
   for release in "${releases[@]}"; do build "$release"; done
 fi
 if [ "$only" != build ]; then
