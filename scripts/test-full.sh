@@ -7,7 +7,7 @@
 #   clippy          Clippy, the order of layers, and the Rust API of every release
 #   agents          agents with servers, in network namespaces or alone on the machine (root)
 #   units           the unit tests of the stores, brokers, sinks and Redis commands
-#   servers         the same on real servers, and the values that faults leave stale
+#   servers         stores, brokers, sinks, Redis commands and staleness, with real servers
 #   sources         agents that follow PostgreSQL, with standbys, migrations and faults
 #   mysql           the SQL store on the newest MySQL
 #   clusters        brokers, sinks and locks on NATS and Redis clusters that lose a server
