@@ -102,7 +102,7 @@ spec:
       containers:
         - name: weft
           # Push the image to your registry and name it here; see docs/operations/install.md.
-          image: weft:0.1.3
+          image: weft:0.2.0
           args: ["agent"]
           env:
             - name: POD_IP

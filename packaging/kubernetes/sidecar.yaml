@@ -67,7 +67,7 @@ spec:
         # Requires Kubernetes 1.29 or later.
         - name: weft
           # Push the image to your registry and name it here; see docs/operations/install.md.
-          image: weft:0.1.3
+          image: weft:0.2.0
           restartPolicy: Always
           args: ["agent"]
           env:
@@ -234,7 +234,7 @@ spec:
         fsGroup: 65532
       containers:
         - name: weft
-          image: weft:0.1.3
+          image: weft:0.2.0
           args: ["agent"]
           env:
             - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
