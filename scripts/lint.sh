@@ -17,7 +17,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/build.sh
 
-everything=(--workspace --locked --features "weft-compat/api,weft-broker/locks,weft-broker/presets,weft-store/all,weft-mesh/opentelemetry")
+everything=(--workspace --locked --features "weft-broker/locks,weft-broker/presets,weft-store/all,weft-mesh/opentelemetry")
 
 # dependency_features SELECTION...: lists the third-party crates of a test build, with their features.
 dependency_features() {

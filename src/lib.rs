@@ -87,7 +87,6 @@ mod bugs;
 pub mod cache;
 mod channel;
 pub mod codec;
-mod compat;
 mod directory;
 pub mod extension;
 #[doc(hidden)]
@@ -113,7 +112,6 @@ mod region_traffic;
 mod registry;
 pub mod replicated;
 mod reserved;
-mod root_aliases;
 mod rpc;
 mod run;
 pub mod runtime;
@@ -153,7 +151,34 @@ pub use crate::loading::{FetchError, LoadingCache};
 pub use crate::mesh::{Key, Mesh, MeshBuilder, StartError};
 #[doc(inline)]
 pub use crate::replicated::Replicated;
-#[doc(hidden, no_inline)]
-pub use crate::root_aliases::*;
 #[doc(inline)]
 pub use crate::watch::{Watch, WatchEvent, WatchFilter};
+
+// Shorter paths, which the examples use. These names are documented in their topic modules.
+#[doc(no_inline)]
+pub use crate::cache::{
+    CoherenceState, DynamicTtl, HotTtl, Plan, Policy, RemovalCause, ReplicationStrategy, Tier,
+    Versioned, WriteFacts,
+};
+#[cfg(feature = "json")]
+#[doc(no_inline)]
+pub use crate::codec::Json;
+#[doc(no_inline)]
+pub use crate::invalidation::Priority;
+#[doc(no_inline)]
+pub use crate::mesh::{InvalidName, new_key};
+#[cfg(feature = "regions")]
+#[doc(no_inline)]
+pub use crate::region::{FederatedKey, Gateway, Stage};
+#[doc(no_inline)]
+pub use crate::replicated::{Sibling, VectorClock, check_join, resolvers};
+#[doc(no_inline)]
+pub use crate::status::{Health, HealthRules};
+#[doc(no_inline)]
+pub use crate::watch::{Cursor, FlushCause};
+
+// For Weft's other crates.
+#[doc(hidden)]
+pub use crate::net::is_signal_ignored;
+#[doc(hidden)]
+pub use crate::snapshot::atomic_file;

@@ -79,7 +79,7 @@ pub(crate) fn run(
         _ if !is_serverless => servers.iter().map(|server| server.address).collect(),
         None => server::free_udp_addresses(members)?,
         Some(network) => (0..members)
-            .map(|peer| SocketAddr::from((network.host(peer).ip, weft::DEFAULT_PORT)))
+            .map(|peer| SocketAddr::from((network.host(peer).ip, weft::mesh::DEFAULT_PORT)))
             .collect(),
     };
     let mut tasks = tasks(spec, system, &addresses, directory);

@@ -6,8 +6,9 @@
 
 use std::path::Path;
 
+use weft::replicated::ReplicatedError;
 use weft::strong::{self, Strong};
-use weft::{CacheError, Codec, Key, Mesh, MeshBuilder, ReplicatedError, StartError};
+use weft::{CacheError, Codec, Key, Mesh, MeshBuilder, StartError};
 
 use crate::{BrokerError, ServerUrl};
 

@@ -38,10 +38,6 @@ pub struct CacheStats {
     pub hot_keys: u64,
     /// Values stored by writes.
     pub writes: u64,
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `writes`")]
-    #[cfg_attr(feature = "serde", serde(skip))]
-    pub inserts: u64,
     /// Writes whose value was not stored because another write or an invalidation arrived after
     /// they began.
     pub writes_overtaken: u64,
@@ -155,14 +151,12 @@ impl CacheStats {
 
     /// Returns the statistics as `(metric name, value, description)` tuples.
     ///
-    /// Names that end in `_total` are counters, and the others are gauges. The length of the
-    /// array is fixed, so it omits the [`load_times`](Self::load_times) histogram and the
-    /// statistics of federation, received keys, violations, capacity misses and hot keys.
-    /// `Metrics::families` in `weft` exports them all.
+    /// Names that end in `_total` are counters, and the others are gauges. It omits the
+    /// [`load_times`](Self::load_times) histogram, which `Metrics::families` in `weft` exports.
     #[doc(alias = "metrics")]
     #[must_use]
-    #[expect(deprecated, reason = "the pattern names every field")]
-    pub const fn figures(&self) -> [(&'static str, u64, &'static str); 22] {
+    #[expect(clippy::too_many_lines, reason = "a table with a row for each metric")]
+    pub fn figures(&self) -> Vec<(&'static str, u64, &'static str)> {
         let &Self {
             entries,
             capacity,
@@ -181,14 +175,13 @@ impl CacheStats {
             loads_failed,
             loads_by_others,
             load_times: _,
-            federation_values: _,
-            keys_received: _,
-            keys_matched: _,
-            violations: _,
-            inserts: _,
-            federation_hits: _,
-            capacity_misses: _,
-            hot_keys: _,
+            federation_values,
+            keys_received,
+            keys_matched,
+            violations,
+            federation_hits,
+            capacity_misses,
+            hot_keys,
             stale,
             weight,
             weight_max: _,
@@ -197,7 +190,7 @@ impl CacheStats {
             patterns_widened,
             leases_refused,
         } = self;
-        [
+        vec![
             ("weft_cache_hits_total", hits, "Lookups that found a value."),
             ("weft_cache_misses_total", misses, "Lookups that found no value."),
             ("weft_cache_writes_total", writes, "Values stored by writes."),
@@ -260,6 +253,41 @@ impl CacheStats {
             ("weft_cache_limit_entries", capacity, "Maximum number of entries."),
             ("weft_cache_values_leaving", leaving, "Removed values whose Drop has not run yet."),
             ("weft_cache_weight", weight, "Total weight of the entries, or 0 without a weigher."),
+            (
+                "weft_cache_federation_hits_total",
+                federation_hits,
+                "Hits on a value that was pushed or replicated from another region.",
+            ),
+            (
+                "weft_cache_federation_values_total",
+                federation_values,
+                "Values from other regions that were stored.",
+            ),
+            (
+                "weft_cache_capacity_misses_total",
+                capacity_misses,
+                "Loads of a recently evicted key.",
+            ),
+            (
+                "weft_cache_hot_keys",
+                hot_keys,
+                "Keys that currently exceed the threshold of a hot_ttl setting.",
+            ),
+            (
+                "weft_cache_keys_received_total",
+                keys_received,
+                "Key invalidations received from other peers.",
+            ),
+            (
+                "weft_cache_keys_matched_total",
+                keys_matched,
+                "Entries removed or marked stale by key invalidations from other peers.",
+            ),
+            (
+                "weft_cache_violations_total",
+                violations,
+                "Times that a consistency check found an entry to differ from its source.",
+            ),
         ]
     }
 }

@@ -8,7 +8,7 @@ use weft_cache::is_lease;
 
 use crate::publish::EntryOptions;
 
-/// A request to load one key, passed to a [`Loader`](crate::Loader).
+/// A request to load one key, passed to a [`Loader`](crate::loading::Loader).
 #[derive(Clone, Debug)]
 pub struct Load<V> {
     key: Box<[u8]>,

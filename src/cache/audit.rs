@@ -18,7 +18,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Counts a cached value that differs from its source although no write is in flight.
     ///
     /// The consistency check of `weft-store` calls this. Call it from your own check to include its
-    /// findings in [`Metrics::coherence_violations`](crate::Metrics::coherence_violations). It does
+    /// findings in [`Metrics::coherence_violations`](crate::status::Metrics::coherence_violations). It does
     /// not invalidate anything.
     pub fn report_violation(&self) {
         self.shared.store.count_violation();

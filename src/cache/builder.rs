@@ -299,7 +299,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// A lookup is a hit only if the value was loaded within the last `max`, or if this peer has
     /// provably applied every invalidation issued more than `max` ago. By default the bound covers
     /// only reachable peers. It holds during a network partition only with
-    /// [`HorizonPolicy::Strict`](crate::HorizonPolicy::Strict).
+    /// [`HorizonPolicy::Strict`](crate::mesh::HorizonPolicy::Strict).
     ///
     /// The bound is in real time. Because a host's clock can be slewed by up to 10%, one ninth of
     /// `max` is reserved as a safety margin. Each hit costs an extra read of the system clock.
@@ -424,7 +424,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     }
 
     /// Sets how long an [immediate](Tier::Immediate) write waits for other peers before it fails
-    /// with [`Unconfirmed`](crate::Unconfirmed).
+    /// with [`Unconfirmed`](crate::cache::Unconfirmed).
     ///
     /// Defaults to 30 seconds. It must not be zero, and values above one hour are treated as one
     /// hour. It includes the time in the publish queue. The wait covers everything that this peer

@@ -26,7 +26,7 @@ pub struct Description {
     pub age: Option<Duration>,
     /// The time until a fresh value expires. `None` without one, or if it never expires.
     pub expires_in: Option<Duration>,
-    /// The value's [version](crate::Entry::version) in a [local](crate::CacheBuilder::local) cache.
+    /// The value's [version](crate::cache::Entry::version) in a [local](crate::CacheBuilder::local) cache.
     pub version: Option<Version>,
     /// The value's [version at the source](crate::Versioned), in a cache that pushes values.
     pub source_version: Option<u64>,

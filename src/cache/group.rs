@@ -48,7 +48,7 @@ pub(super) fn check_group(keys: &[GroupKey]) -> Result<(), PublishError> {
 /// A request to begin a group write, returned by [`Cache::begin_write_all`].
 ///
 /// Complete it with `.await`, [`try_now`](Self::try_now) or [`blocking`](Self::blocking), like a
-/// [`BeginWrite`](crate::BeginWrite).
+/// [`BeginWrite`](crate::cache::BeginWrite).
 ///
 /// # Errors
 ///
@@ -62,7 +62,7 @@ pub struct BeginGroupWrite<'a, V: Clone + Send + Sync + 'static, K> {
 
 impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginGroupWrite<'_, V, K> {
     /// Limits how long the call waits for capacity in the publish queue, like
-    /// [`BeginWrite::timeout`](crate::BeginWrite::timeout).
+    /// [`BeginWrite::timeout`](crate::cache::BeginWrite::timeout).
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.begin.timeout = Some(timeout);
         self

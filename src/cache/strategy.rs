@@ -17,7 +17,7 @@ const AUTO_READS_PER_WRITE: u32 = 10;
 ///
 /// Install one with [`CacheBuilder::strategy`](crate::CacheBuilder::strategy). Closures with the
 /// signature of [`plan`](Self::plan) implement this trait. A strategy cannot suppress an
-/// invalidation or change which regions receive it; [scopes](crate::Scope) decide that.
+/// invalidation or change which regions receive it; [scopes](crate::invalidation::Scope) decide that.
 ///
 /// # Examples
 ///

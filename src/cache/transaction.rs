@@ -79,7 +79,7 @@ impl fmt::Display for ConflictReason {
 }
 
 impl<V: Clone + Send + Sync + 'static> Transaction<'_, V> {
-    /// Requires that `key` still has the given [version](crate::Entry::version).
+    /// Requires that `key` still has the given [version](crate::cache::Entry::version).
     pub fn if_version(self, key: impl AsRef<[u8]>, version: Version) -> Self {
         self.only_if(key.as_ref(), Some(version))
     }

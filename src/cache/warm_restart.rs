@@ -215,7 +215,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// # Limitations
     ///
     /// Invalidations from a peer that is currently unreachable take effect only when it returns, as
-    /// for any cache. With [`HorizonPolicy::Strict`](crate::HorizonPolicy::Strict), the restore
+    /// for any cache. With [`HorizonPolicy::Strict`](crate::mesh::HorizonPolicy::Strict), the restore
     /// waits for them.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 use weft_cache::{NotStored, TAGS_MAX};
 use weft_proto::limits::TAG_BYTES_MAX;
 
-/// The outcome of a [`Write`](crate::Write) or a [`GroupWrite`](crate::GroupWrite).
+/// The outcome of a [`Write`](crate::Write) or a [`GroupWrite`](crate::cache::GroupWrite).
 ///
 /// Every outcome except [`Stored`](Self::Stored) removes the key from the local cache. Every
 /// outcome except [`Unpublished`](Self::Unpublished) invalidates it on the other peers.

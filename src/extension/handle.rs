@@ -82,7 +82,7 @@ impl Extension {
     /// # Panics
     ///
     /// Panics if the namespace belongs to another mesh, merges values instead of resolving
-    /// conflicts by last-writer-wins, or names [regions](crate::ReplicatedBuilder::regions).
+    /// conflicts by last-writer-wins, or names [regions](crate::replicated::ReplicatedBuilder::regions).
     pub fn follow(&mut self, replicated: &Replicated<Vec<u8>>) -> usize {
         self.try_follow(replicated).unwrap_or_else(|error| panic!("{error}"))
     }

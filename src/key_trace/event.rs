@@ -146,7 +146,7 @@ pub struct TracedRecord {
     pub boot: u64,
     /// The record's sequence number in the origin's stream.
     pub seq: u64,
-    /// The [label](crate::RecordKind::label) of its kind.
+    /// The [label](crate::watch::RecordKind::label) of its kind.
     pub kind: String,
     /// The first 256 bytes of the tag, prefix, pattern or lease name.
     pub subject: Option<Vec<u8>>,

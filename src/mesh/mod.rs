@@ -152,7 +152,7 @@ impl std::fmt::Debug for Inner {
 
 /// Returns the current time on the system's monotonic clock, in nanoseconds.
 ///
-/// This is the clock of [`AppliedBatch::applied_at`](crate::AppliedBatch::applied_at). Readings
+/// This is the clock of [`AppliedBatch::applied_at`](crate::watch::AppliedBatch::applied_at). Readings
 /// from different processes on one host are comparable.
 #[must_use]
 pub fn monotonic_nanos() -> u64 {
@@ -449,7 +449,6 @@ impl Mesh {
             horizon_among_reachable: among_reachable,
             ..metrics
         }
-        .with_deprecated_fields()
     }
 
     /// Locks the statistics of waits for other regions.

@@ -44,7 +44,7 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// since then are covered. Until there is one, the wait fails with [`AckError::Interrupted`].
 ///
 /// ```no_run
-/// # async fn example(users: weft::Cache<String>) -> Result<(), weft::AckError> {
+/// # async fn example(users: weft::Cache<String>) -> Result<(), weft::invalidation::AckError> {
 /// let acks = users.invalidate("ann").acked(2).zones(2).await?;
 /// println!("{} acknowledged first, after {:?}", acks.by[0].peer, acks.by[0].after);
 /// # Ok(()) }

@@ -62,7 +62,7 @@ pub trait Call: Sized {
 /// A future that waits for capacity in the publish queue and then performs a call.
 ///
 /// It works on any executor. If it is dropped unfinished, an [`Invalidate`](crate::Invalidate)
-/// or a [lease revocation](crate::Lease::revoke) still takes effect. Any other call has none,
+/// or a [lease revocation](crate::invalidation::Lease::revoke) still takes effect. Any other call has none,
 /// except that a write may have been [announced](crate::CacheBuilder::announce_writes).
 #[must_use = "await this future to get the result of the call"]
 pub struct Publishing<C> {

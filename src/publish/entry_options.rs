@@ -110,7 +110,7 @@ impl EntryOptions {
         self
     }
 
-    /// Attaches the entry to a [`Lease`](crate::Lease), so that it is removed when the lease ends.
+    /// Attaches the entry to a [`Lease`](crate::invalidation::Lease), so that it is removed when the lease ends.
     ///
     /// Grant the lease first: the value is stored only if the lease has been active on this peer
     /// since the load or write began. An entry with several leases is removed when the first one

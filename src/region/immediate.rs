@@ -9,7 +9,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// Makes [immediate](crate::Tier::Immediate) writes also wait for other regions. By default
     /// they wait only for the peers of this region.
     ///
-    /// A write waits until every region in its key's [scope](crate::Scope) has reached
+    /// A write waits until every region in its key's [scope](crate::invalidation::Scope) has reached
     /// [`Stage::Applied`]. Without a scope it waits for all [known regions](Regions::names), and is
     /// [unconfirmed](Unconfirmed) if there are none. Await such writes within a tokio runtime.
     pub fn immediate_across(self, regions: &Regions) -> Self {

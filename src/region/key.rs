@@ -14,7 +14,7 @@ use thiserror::Error;
 /// # Examples
 ///
 /// ```
-/// # fn main() -> Result<(), weft::InvalidFederatedKey> {
+/// # fn main() -> Result<(), weft::region::InvalidFederatedKey> {
 /// let key = weft::FederatedKey::new("users", "user:7")?.with_cluster("eu-1")?.with_region("eu")?;
 /// assert_eq!(key.global_key(), "eu-1:eu::users:user:7");
 /// assert_eq!(key.local_key(), "users:user:7");

@@ -1,4 +1,4 @@
-//! Keeps the values of a namespace within its [regions](crate::ReplicatedBuilder::regions).
+//! Keeps the values of a namespace within its [regions](crate::replicated::ReplicatedBuilder::regions).
 //!
 //! The exporter sends a value record only to a region that the record names. This module has the
 //! checks of the importing side, which compare the record and its route with the local replica.

@@ -17,7 +17,7 @@ pub struct RegionStatus {
     pub connections: usize,
     /// Whether this gateway currently imports from that region.
     pub imports: bool,
-    /// Whether importing from that region is [paused](crate::Regions::pause).
+    /// Whether importing from that region is [paused](crate::region::Regions::pause).
     pub is_paused: bool,
     /// The replication lag: every record published in that region at least this long ago has been
     /// republished here.
@@ -53,7 +53,7 @@ pub struct GatewayStatus {
     ///
     /// Any entry indicates a misconfiguration: all gateways must carry the same namespaces.
     pub unlike: Vec<String>,
-    /// The state of the connection to the links' [broker](crate::GatewayBuilder::broker), if any.
+    /// The state of the connection to the links' [broker](crate::region::GatewayBuilder::broker), if any.
     pub broker: Option<BrokerStatus>,
 }
 

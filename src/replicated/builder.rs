@@ -40,7 +40,6 @@ const NAME_BYTES_MAX: usize = 32;
 /// Created by [`Mesh::replicated`](crate::Mesh::replicated). Concurrent writes resolve by
 /// last-writer-wins unless you choose [`causal`](Self::causal), [`join`](Self::join),
 /// [`fold`](Self::fold) or [`open_maps`](Self::open_maps).
-#[doc(alias = "HeldBuilder")]
 #[must_use = "the namespace is not opened until you call `open`"]
 pub struct ReplicatedBuilder<V> {
     name: String,

@@ -12,7 +12,6 @@ use crate::types::{CacheError, CodecError, PublishError};
 ///
 /// Each variant states whether the operation had an effect.
 #[derive(Debug, Error)]
-#[doc(alias = "HeldError")]
 #[non_exhaustive]
 pub enum ReplicatedError {
     /// The namespace was not opened because its name is invalid, a cache in this mesh uses it, or
@@ -42,7 +41,7 @@ pub enum ReplicatedError {
         ours: String,
     },
     /// The namespace was not opened because its list of
-    /// [regions](crate::ReplicatedBuilder::regions) is empty.
+    /// [regions](crate::replicated::ReplicatedBuilder::regions) is empty.
     #[error("the list of regions is empty; name at least this peer's region")]
     NoRegions,
     /// The namespace was not opened because it names too many regions.
@@ -84,7 +83,7 @@ pub enum ReplicatedError {
     /// The application's merge function or resolver panicked. Nothing was changed.
     #[error("the merge function panicked")]
     Merge,
-    /// The call needs a [causal](crate::ReplicatedBuilder::causal) namespace, or a write of one key
+    /// The call needs a [causal](crate::replicated::ReplicatedBuilder::causal) namespace, or a write of one key
     /// in it. Nothing was changed.
     #[error(
         "only the keys of a causal namespace have vector clocks and siblings; open the namespace \
@@ -101,7 +100,7 @@ pub enum ReplicatedError {
         /// The maximum number of siblings of one key per writing process.
         max: usize,
     },
-    /// The clock passed to [`after`](crate::ReplicatedWrite::after) belongs to another key, was
+    /// The clock passed to [`after`](crate::replicated::ReplicatedWrite::after) belongs to another key, was
     /// altered, or has lost its receipts and names writes that this replica lacks. Nothing was changed.
     #[error(
         "the clock was not read from this key; read the key again, and pass its clock unchanged"

@@ -64,7 +64,6 @@ pub(super) struct Inner<V: Clone + Send + Sync + 'static> {
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
-#[doc(alias = "Held")]
 pub struct Replicated<V: Clone + Send + Sync + 'static> {
     pub(super) inner: Arc<Inner<V>>,
 }
@@ -150,9 +149,9 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
 
     /// Sets the value of `key`.
     ///
-    /// If the namespace uses [`join`](crate::ReplicatedBuilder::join) or
-    /// [`fold`](crate::ReplicatedBuilder::fold), merges `value` into the current value instead. In a
-    /// [causal](crate::ReplicatedBuilder::causal) namespace, replaces the siblings that this peer
+    /// If the namespace uses [`join`](crate::replicated::ReplicatedBuilder::join) or
+    /// [`fold`](crate::replicated::ReplicatedBuilder::fold), merges `value` into the current value instead. In a
+    /// [causal](crate::replicated::ReplicatedBuilder::causal) namespace, replaces the siblings that this peer
     /// has; see [`ReplicatedWrite::after`]. The write starts when it is awaited.
     #[doc(alias("insert", "put"))]
     pub fn set(&self, key: impl AsRef<[u8]>, value: &V) -> ReplicatedWrite<'_> {
@@ -215,7 +214,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// - [`ReplicatedError::BatchTooLarge`] above 16,384 entries or 4 MiB.
     /// - [`ReplicatedError::BatchEntryTooLong`] if an entry exceeds 63 KiB.
     /// - [`ReplicatedError::BatchMerged`] if the namespace is causal, or uses
-    ///   [`join`](crate::ReplicatedBuilder::join) or [`fold`](crate::ReplicatedBuilder::fold).
+    ///   [`join`](crate::replicated::ReplicatedBuilder::join) or [`fold`](crate::replicated::ReplicatedBuilder::fold).
     ///
     /// # Examples
     ///
@@ -330,7 +329,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
 
     /// Returns the versions of `key` that this peer has retained, newest first.
     ///
-    /// The result is empty unless [history](crate::ReplicatedBuilder::history) is enabled.
+    /// The result is empty unless [history](crate::replicated::ReplicatedBuilder::history) is enabled.
     ///
     /// # Errors
     ///
@@ -353,7 +352,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     ///
     /// # Errors
     ///
-    /// Returns [`ReplicatedError::Forgotten`] if the [history](crate::ReplicatedBuilder::history)
+    /// Returns [`ReplicatedError::Forgotten`] if the [history](crate::replicated::ReplicatedBuilder::history)
     /// is disabled or does not reach back to `time`. Otherwise fails like [`get`](Self::get).
     pub fn at(
         &self,
@@ -418,7 +417,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// Prepares a snapshot of this replica, to be written with [`Snapshot::write_to`].
     ///
     /// A snapshot file preserves the values when all replicas stop. Load it with
-    /// [`ReplicatedBuilder::restore`](crate::ReplicatedBuilder::restore).
+    /// [`ReplicatedBuilder::restore`](crate::replicated::ReplicatedBuilder::restore).
     ///
     /// The values are read while the file is written, so it can have a later write without an
     /// earlier one. [`Mesh::checkpoint`](crate::Mesh::checkpoint) saves those of one moment,

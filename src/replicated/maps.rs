@@ -13,7 +13,7 @@ use super::write::{Operation, ReplicatedWrite, ShareWrite};
 
 /// A [replicated](crate::Replicated) namespace in which each key holds a map from fields to values.
 ///
-/// Created by [`ReplicatedBuilder::open_maps`](crate::ReplicatedBuilder::open_maps). Use `()` as
+/// Created by [`ReplicatedBuilder::open_maps`](crate::replicated::ReplicatedBuilder::open_maps). Use `()` as
 /// the value type for sets. Peers write the fields of a key independently, and a write sends only
 /// the field that changed. The handle is cheap to clone.
 ///
@@ -32,7 +32,6 @@ use super::write::{Operation, ReplicatedWrite, ShareWrite};
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
-#[doc(alias = "HeldMaps")]
 pub struct ReplicatedMaps<V: Clone + Send + Sync + 'static> {
     inner: Arc<Inner<V>>,
 }

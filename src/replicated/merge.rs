@@ -79,7 +79,7 @@ impl<V> Merge<V> {
 
 /// Checks that `join` is idempotent, commutative and associative on the sample `values`.
 ///
-/// [`ReplicatedBuilder::join`](crate::ReplicatedBuilder::join) requires these properties. The check
+/// [`ReplicatedBuilder::join`](crate::replicated::ReplicatedBuilder::join) requires these properties. The check
 /// tries every triple of values, so pass a few dozen varied ones, for example from a property test.
 ///
 /// ```

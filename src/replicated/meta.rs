@@ -11,7 +11,7 @@ use super::expiry::NEVER;
 use super::receipt::KeyId;
 use super::write_time::time_of;
 
-/// Identifies a record in the mesh, in the same terms as [`Applied`](crate::Applied).
+/// Identifies a record in the mesh, in the same terms as [`Applied`](crate::watch::Applied).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(clippy::exhaustive_structs, reason = "these fields fully identify a record")]
 pub struct RecordId {
@@ -33,7 +33,6 @@ impl RecordId {
 /// Metadata of a replicated value, returned by [`Replicated::meta`](crate::Replicated::meta).
 ///
 /// There is no last-access time, because reads are not recorded.
-#[doc(alias = "HeldMeta")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicatedMeta {
@@ -43,14 +42,14 @@ pub struct ReplicatedMeta {
     /// in a causal namespace.
     pub records: Vec<RecordId>,
     /// The merged vector clock of the siblings. Empty unless the namespace is
-    /// [causal](crate::ReplicatedBuilder::causal).
+    /// [causal](crate::replicated::ReplicatedBuilder::causal).
     pub clock: VectorClock,
     /// The region of the last writer. Known only in a causal namespace: other values do not store it,
     /// and the writer's peer ID does not imply it.
     pub region: Option<String>,
     /// The remaining time to live, or `None` if the value does not expire.
     pub ends_in: Option<Duration>,
-    /// The [tags](crate::ReplicatedWrite::tag) of the value.
+    /// The [tags](crate::replicated::ReplicatedWrite::tag) of the value.
     pub tags: Vec<Vec<u8>>,
     /// The encoded size of the value in bytes.
     pub bytes: usize,

@@ -37,7 +37,6 @@ pub(super) struct Restored {
 }
 
 /// The synchronization state and statistics of a replicated namespace on this peer.
-#[doc(alias = "HeldState")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicatedState {
@@ -56,12 +55,12 @@ pub struct ReplicatedState {
     /// The number of remote writes that lost against a concurrent write of this peer.
     ///
     /// Only the winning peer counts a conflict. Merged values have no conflicts. In a
-    /// [causal](crate::ReplicatedBuilder::causal) namespace, every replica instead counts each time
+    /// [causal](crate::replicated::ReplicatedBuilder::causal) namespace, every replica instead counts each time
     /// that a key gains a concurrent sibling.
     pub conflicts: u64,
     /// The number of writes that were ignored because they arrived after a newer write to the key.
     pub ignored: u64,
-    /// The size of the [history](crate::ReplicatedBuilder::history) in bytes.
+    /// The size of the [history](crate::replicated::ReplicatedBuilder::history) in bytes.
     pub history_bytes: usize,
     /// The number of calls to [`history`](crate::Replicated::history) that found a version, and to
     /// [`at`](crate::Replicated::at) that found a value. 0 if the history is disabled.

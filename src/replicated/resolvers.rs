@@ -1,4 +1,4 @@
-//! Ready-made functions for [`ReplicatedBuilder::resolve`](crate::ReplicatedBuilder::resolve).
+//! Ready-made functions for [`ReplicatedBuilder::resolve`](crate::replicated::ReplicatedBuilder::resolve).
 //!
 //! Each picks one [`Sibling`], so the next write discards the values of the others. To keep them
 //! all, write a function that combines the values.
@@ -17,7 +17,7 @@ use std::time::SystemTime;
 
 use weft_proto::clock::vector::VectorClock;
 
-/// One of the concurrent values of a key in a [causal](crate::ReplicatedBuilder::causal) namespace.
+/// One of the concurrent values of a key in a [causal](crate::replicated::ReplicatedBuilder::causal) namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sibling<V> {

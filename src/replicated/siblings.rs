@@ -10,7 +10,7 @@ use super::resolvers::Sibling;
 use crate::publish::Expected;
 
 impl<V: Clone + Send + Sync + 'static> Replicated<V> {
-    /// Returns whether the namespace is [causal](crate::ReplicatedBuilder::causal).
+    /// Returns whether the namespace is [causal](crate::replicated::ReplicatedBuilder::causal).
     #[must_use]
     pub fn is_causal(&self) -> bool {
         self.inner.merge.is_causal()
@@ -23,14 +23,14 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// # Errors
     ///
     /// Returns [`ReplicatedError::NotCausal`] unless the namespace is
-    /// [causal](crate::ReplicatedBuilder::causal). Otherwise fails like [`get`](Self::get).
+    /// [causal](crate::replicated::ReplicatedBuilder::causal). Otherwise fails like [`get`](Self::get).
     pub fn siblings(&self, key: impl AsRef<[u8]>) -> Result<Vec<Sibling<V>>, ReplicatedError> {
         self.inner.decode_siblings(&self.causal_entries(key.as_ref())?)
     }
 
     /// Returns the resolved value of `key` with the merged clock of its siblings.
     ///
-    /// Pass the clock to [`ReplicatedWrite::after`](crate::ReplicatedWrite::after) when you write a
+    /// Pass the clock to [`ReplicatedWrite::after`](crate::replicated::ReplicatedWrite::after) when you write a
     /// value that is based on this one. Unlike [`get`](Self::get), this decodes on every call.
     ///
     /// # Errors

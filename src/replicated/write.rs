@@ -360,7 +360,6 @@ const _: () = assert!(REMOVED_RANGES_MAX * RecordRanges::RANGE_BYTES < u16::MAX 
 ///
 /// After [`ReplicatedError::Uncopied`] the write has taken effect, and after
 /// [`ReplicatedError::Over`] it may have.
-#[doc(alias = "HeldWrite")]
 #[must_use = "nothing is written until the write is awaited"]
 pub struct ReplicatedWrite<'a> {
     replica: &'a LocalReplica,
@@ -436,7 +435,7 @@ impl<'a> ReplicatedWrite<'a> {
     }
 
     /// Replaces or deletes only the siblings that `clock` covers, in a
-    /// [causal](crate::ReplicatedBuilder::causal) namespace.
+    /// [causal](crate::replicated::ReplicatedBuilder::causal) namespace.
     ///
     /// Pass the clock that [`get_with_clock`](crate::Replicated::get_with_clock) returned for this
     /// key, or an empty one if it found no value. Writes made since that read then survive as

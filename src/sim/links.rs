@@ -63,8 +63,6 @@ pub(super) struct Network {
     pub(super) links: Links,
     /// The `(from, to)` pairs that drop every packet.
     blocked: BTreeSet<(usize, usize)>,
-    /// Hosts that receive no multicast.
-    pub(super) without_multicast: BTreeSet<usize>,
     /// The pairs with a reduced MTU.
     path_mtu: BTreeMap<(usize, usize), usize>,
     /// The pairs with extra latency.
@@ -97,7 +95,6 @@ impl Network {
     pub(super) fn heal(&mut self) {
         self.links = Links { multicast: self.links.multicast, ..Links::default() };
         self.blocked.clear();
-        self.without_multicast.clear();
         self.path_mtu.clear();
         self.extra_delay.clear();
     }

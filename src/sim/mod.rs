@@ -113,10 +113,3 @@ pub use self::rng::Draw;
 #[cfg(feature = "strong")]
 pub use self::strong_api::StrongOptions;
 pub use self::world::Sim;
-
-#[cfg(feature = "planted")]
-#[doc(hidden)]
-#[deprecated(note = "renamed to `random_run`")]
-pub mod storm {
-    pub use super::random_run::{Outcome, Plan, run};
-}

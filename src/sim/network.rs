@@ -135,9 +135,7 @@ impl Transport {
             }
             Destination::Multicast if self.network.links.multicast => {
                 for host in 0..self.hosts.len() {
-                    if !self.network.without_multicast.contains(&host) {
-                        self.send_to(from, self.addr(host), Via::Multicast, &packet);
-                    }
+                    self.send_to(from, self.addr(host), Via::Multicast, &packet);
                 }
             }
             Destination::Multicast => {}

@@ -322,18 +322,6 @@ impl Sim {
         self.transport.network.heal();
     }
 
-    pub(crate) fn block_multicast(&mut self, host: usize, blocked: bool) {
-        if blocked {
-            self.transport.network.without_multicast.insert(host);
-        } else {
-            self.transport.network.without_multicast.remove(&host);
-        }
-    }
-
-    pub(crate) fn resize_socket_buffer(&mut self, peer: PeerAt, bytes: usize) {
-        self.processes[peer.0].socket.bytes_max = bytes;
-    }
-
     // Time.
 
     /// Returns the current virtual time. A new simulation starts at 1 s.

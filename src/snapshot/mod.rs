@@ -1,6 +1,6 @@
 //! The file format that cache snapshots and replica snapshots share.
 
-pub(crate) mod atomic_file;
+pub mod atomic_file;
 pub(crate) mod blocks;
 mod saved_file;
 

@@ -85,7 +85,7 @@ pub(crate) struct Shared {
     pub(crate) confirmed: AtomicBool,
     /// Whether the loop stopped with unconfirmed records that other peers may need.
     pub(crate) undelivered: AtomicBool,
-    /// See [`LeaveReport::was_last`](crate::LeaveReport::was_last).
+    /// See [`LeaveReport::was_last`](crate::mesh::LeaveReport::was_last).
     pub(crate) was_last: AtomicBool,
     /// Whether the loop, as it stopped, logged a warning that an exit must not cut off.
     pub(crate) has_warned: AtomicBool,

@@ -258,7 +258,6 @@ impl Station {
         }));
         streams.sort_by_key(|stream| std::cmp::Reverse((stream.alive, stream.head)));
         streams.truncate(STREAMS_LISTED_MAX);
-        streams.iter_mut().for_each(StreamStatus::fill_deprecated_fields);
         streams
     }
 

@@ -111,12 +111,6 @@ pub enum PublishError {
         /// The maximum number of active leases.
         max: usize,
     },
-    #[doc(hidden)]
-    #[deprecated(
-        note = "returned only by the deprecated `insert` methods; see `Written::TooHeavy`"
-    )]
-    #[error("value is too heavy to cache: its weight is {weight}, the namespace's limit is {max}")]
-    TooHeavy { weight: u32, max: u64 },
     /// An entry has too many tags. Dependencies and leases count as tags.
     #[error("too many tags: {tags}, the limit is {max}, including dependencies and leases")]
     TooManyTags {

@@ -106,13 +106,13 @@ impl Policy {
         self
     }
 
-    /// Overrides [`LoadingBuilder::refresh_ahead`](crate::LoadingBuilder::refresh_ahead).
+    /// Overrides [`LoadingBuilder::refresh_ahead`](crate::loading::LoadingBuilder::refresh_ahead).
     pub const fn refresh_ahead(mut self, fraction: f32) -> Self {
         self.refresh_ahead = Some(fraction);
         self
     }
 
-    /// Overrides [`LoadingBuilder::soft_timeout`](crate::LoadingBuilder::soft_timeout).
+    /// Overrides [`LoadingBuilder::soft_timeout`](crate::loading::LoadingBuilder::soft_timeout).
     ///
     /// Fetches of several keys at once always use the cache's soft timeout.
     pub const fn soft_timeout(mut self, timeout: Duration) -> Self {
@@ -120,7 +120,7 @@ impl Policy {
         self
     }
 
-    /// Overrides [`LoadingBuilder::retry_after`](crate::LoadingBuilder::retry_after).
+    /// Overrides [`LoadingBuilder::retry_after`](crate::loading::LoadingBuilder::retry_after).
     pub const fn retry_after(mut self, time: Duration) -> Self {
         self.retry_after = Some(time);
         self

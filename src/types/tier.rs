@@ -28,7 +28,7 @@ pub enum Tier {
     /// The writer waits until no other live peer of its region returns the old value.
     ///
     /// With the `regions` feature, `CacheBuilder::immediate_across` extends the wait to the regions
-    /// in the key's [scope](crate::Scope).
+    /// in the key's [scope](crate::invalidation::Scope).
     #[doc(alias("sync", "synchronous"))]
     Immediate,
     /// The new value is sent in the background, and replaces older copies without a load.

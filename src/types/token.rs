@@ -81,7 +81,7 @@ impl ConsistencyToken {
     }
 
     /// Extends the token to cover a record, identified by the fields of
-    /// [`Applied`](crate::Applied).
+    /// [`Applied`](crate::watch::Applied).
     ///
     /// A token has positions for the peer that issued it and 15 other origins. If this adds
     /// another, the token becomes [exhaustive](Self::exhaustive).

@@ -97,34 +97,6 @@ macro_rules! metrics {
             /// Time taken to recover missing records by repair.
             #[cfg_attr(feature = "serde", serde(skip))]
             pub repair_times: Times,
-            #[doc(hidden)]
-            #[deprecated(note = "use `packets.received`")]
-            #[cfg_attr(feature = "serde", serde(skip))]
-            pub packets_in: u64,
-            #[doc(hidden)]
-            #[deprecated(note = "use `packets.sent`")]
-            #[cfg_attr(feature = "serde", serde(skip))]
-            pub packets_out: u64,
-            #[doc(hidden)]
-            #[deprecated(note = "use `packet_bytes.received`")]
-            #[cfg_attr(feature = "serde", serde(skip))]
-            pub packet_bytes_in: u64,
-            #[doc(hidden)]
-            #[deprecated(note = "use `packet_bytes.sent`")]
-            #[cfg_attr(feature = "serde", serde(skip))]
-            pub packet_bytes_out: u64,
-            #[doc(hidden)]
-            #[deprecated(note = "use `socket_calls.received`")]
-            #[cfg_attr(feature = "serde", serde(skip))]
-            pub receive_calls: u64,
-            #[doc(hidden)]
-            #[deprecated(note = "use `socket_calls.sent`")]
-            #[cfg_attr(feature = "serde", serde(skip))]
-            pub send_calls: u64,
-            #[doc(hidden)]
-            #[deprecated(note = "use `directory_drops`")]
-            #[cfg_attr(feature = "serde", serde(skip))]
-            pub directory_sections_dropped: u64,
         }
 
         impl Metrics {
@@ -145,7 +117,6 @@ macro_rules! metrics {
                 families.extend(self.replicated_families());
                 families.extend(self.region_families());
                 families.extend(self.histogram_families());
-                families.extend(self.deprecated_families(&families));
                 families
             }
 
@@ -297,18 +268,18 @@ pub struct ReplicatedMetrics {
     /// The maximum size of the replica in bytes.
     pub limit: u64,
     /// The number of conflicts between concurrent writes. See
-    /// [`ReplicatedState::conflicts`](crate::ReplicatedState::conflicts).
+    /// [`ReplicatedState::conflicts`](crate::replicated::ReplicatedState::conflicts).
     pub conflicts: u64,
     /// The number of writes ignored because a newer write of the key had been applied. See
-    /// [`ReplicatedState::ignored`](crate::ReplicatedState::ignored).
+    /// [`ReplicatedState::ignored`](crate::replicated::ReplicatedState::ignored).
     pub ignored: u64,
-    /// The size of the [history](crate::ReplicatedBuilder::history) in bytes.
+    /// The size of the [history](crate::replicated::ReplicatedBuilder::history) in bytes.
     pub history_bytes: u64,
-    /// See [`ReplicatedState::history_hits`](crate::ReplicatedState::history_hits).
+    /// See [`ReplicatedState::history_hits`](crate::replicated::ReplicatedState::history_hits).
     pub history_hits: u64,
-    /// See [`ReplicatedState::history_misses`](crate::ReplicatedState::history_misses).
+    /// See [`ReplicatedState::history_misses`](crate::replicated::ReplicatedState::history_misses).
     pub history_misses: u64,
-    /// See [`ReplicatedState::history_evictions`](crate::ReplicatedState::history_evictions).
+    /// See [`ReplicatedState::history_evictions`](crate::replicated::ReplicatedState::history_evictions).
     pub history_evictions: u64,
 }
 
@@ -435,8 +406,7 @@ impl Metrics {
     fn cache_families(&self) -> Vec<Family> {
         let mut families: Vec<Family> = Vec::new();
         let built_in = self.caches.iter().flat_map(|(namespace, stats)| {
-            let figures = stats.figures().into_iter().chain(further_figures(stats));
-            figures.map(move |metric| (namespace, metric))
+            stats.figures().into_iter().map(move |metric| (namespace, metric))
         });
         let registered = self.figures.iter().flat_map(|(namespace, figures)| {
             figures.iter().map(move |metric| (namespace, *metric))
@@ -454,47 +424,6 @@ impl Metrics {
         }
         families
     }
-}
-
-/// Returns the cache metrics that [`CacheStats::figures`] omits, because its length is fixed.
-fn further_figures(stats: &CacheStats) -> Vec<(&'static str, u64, &'static str)> {
-    vec![
-        (
-            "weft_cache_federation_hits_total",
-            stats.federation_hits,
-            "Hits on a value that was pushed or replicated from another region.",
-        ),
-        (
-            "weft_cache_federation_values_total",
-            stats.federation_values,
-            "Values from other regions that were stored.",
-        ),
-        (
-            "weft_cache_capacity_misses_total",
-            stats.capacity_misses,
-            "Loads of a recently evicted key.",
-        ),
-        (
-            "weft_cache_hot_keys",
-            stats.hot_keys,
-            "Keys that currently exceed the threshold of a hot_ttl setting.",
-        ),
-        (
-            "weft_cache_keys_received_total",
-            stats.keys_received,
-            "Key invalidations received from other peers.",
-        ),
-        (
-            "weft_cache_keys_matched_total",
-            stats.keys_matched,
-            "Entries removed or marked stale by key invalidations from other peers.",
-        ),
-        (
-            "weft_cache_violations_total",
-            stats.violations,
-            "Times that a consistency check found an entry to differ from its source.",
-        ),
-    ]
 }
 
 /// Converts a field to samples. `label` is used only by types that have several samples.

@@ -17,7 +17,7 @@ use crate::finding::Finding;
 /// A consistent snapshot of the peer's state, published by the event loop.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct View {
-    /// When the snapshot was built, on the clock of [`monotonic_nanos`](crate::monotonic_nanos).
+    /// When the snapshot was built, on the clock of [`monotonic_nanos`](crate::mesh::monotonic_nanos).
     pub(crate) built_at: u64,
     pub(crate) members: Vec<Member>,
     /// The names of the peers that are down and not forgotten, even if `members` no longer has them.
@@ -132,10 +132,6 @@ pub struct StreamStatus {
     pub state: StreamState,
     /// Whether every record has been applied and no more are expected.
     pub ended: bool,
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `ended`")]
-    #[cfg_attr(feature = "serde", serde(skip))]
-    pub sealed: bool,
 }
 
 /// The multicast group that this peer has joined, and how many members it reaches.

@@ -68,7 +68,7 @@ pub struct AppliedBatch {
     /// The batch's hybrid logical clock timestamp: milliseconds since the Unix epoch in the upper
     /// 48 bits and a counter in the lower 16.
     pub version: u64,
-    /// When the batch was applied, on the clock of [`monotonic_nanos`](crate::monotonic_nanos).
+    /// When the batch was applied, on the clock of [`monotonic_nanos`](crate::mesh::monotonic_nanos).
     pub applied_at: u64,
     /// Whether this peer published the batch.
     pub local: bool,
@@ -209,7 +209,7 @@ pub struct Applied {
     /// The record's hybrid logical clock timestamp: milliseconds since the Unix epoch in the upper
     /// 48 bits and a counter in the lower 16.
     pub version: u64,
-    /// When the record was applied, on the clock of [`monotonic_nanos`](crate::monotonic_nanos).
+    /// When the record was applied, on the clock of [`monotonic_nanos`](crate::mesh::monotonic_nanos).
     /// Zero if it was read from the repair log later, for a watcher that resumed or fell behind.
     pub applied_at: u64,
     /// Whether this peer published the record.

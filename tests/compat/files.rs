@@ -5,10 +5,10 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use tempfile::TempDir;
-use weft::{
-    Codec, ConsistencyToken, Cursor, Json, Mesh, Postcard, Raw, Replicated, ReplicatedBuilder,
-    RestoreError,
-};
+use weft::cache::RestoreError;
+use weft::codec::Postcard;
+use weft::replicated::ReplicatedBuilder;
+use weft::{Codec, ConsistencyToken, Cursor, Json, Mesh, Raw, Replicated};
 use weft_store::{FileStore, SqlStore, Store};
 
 const RELEASES: [&str; 2] = ["b31bfee", "fc357ba"];

@@ -2,12 +2,13 @@
 
 use std::task::{Context, Waker};
 
+use weft::PublishError;
 use weft::extension::{
     After, ChangeKind, ENTRY_BYTES_MAX, HIDDEN_TAG, KEY_BYTES_MAX, PUBLISH_BYTES_MAX, SetOptions,
     TTL_MAX, WriteBatch,
 };
+use weft::replicated::ReplicatedError;
 use weft::sim::StartOptions;
-use weft::{PublishError, ReplicatedError};
 
 use crate::world::{MILLISECOND, SECOND, World, degrade, noise, set};
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use weft::{AckError, Mesh};
+use weft::Mesh;
+use weft::invalidation::AckError;
 
 use crate::virtual_time::*;
 

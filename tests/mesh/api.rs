@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use weft::sim::Sim;
-use weft::{Applied, Health, Load, Mesh, Raw, RecordKind, Watch, WatchEvent, WatchFilter};
+use weft::watch::{Applied, RecordKind};
+use weft::{Health, Load, Mesh, Raw, Watch, WatchEvent, WatchFilter};
 
 const SECOND: Duration = Duration::from_secs(1);
 

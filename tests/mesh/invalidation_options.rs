@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::sync::Notify;
-use weft::{AckError, Cache, Loaded, Mesh, Priority, PublishError, Stale};
+use weft::cache::{Loaded, Stale};
+use weft::invalidation::AckError;
+use weft::{Cache, Mesh, Priority, PublishError};
 
 use crate::virtual_time::*;
 
@@ -129,7 +131,9 @@ async fn acks_can_be_queried_after_a_timeout() {
     assert!(missing.iter().all(|missing| missing.peer == "c"));
     assert_eq!(meshes[0].acks(acks.boot + 1, 1).await, Err(AckError::Interrupted));
     let event = events.next().await.unwrap();
-    let weft::AckEvent::Unconfirmed { seq, missing, .. } = event else { panic!("{event:?}") };
+    let weft::invalidation::AckEvent::Unconfirmed { seq, missing, .. } = event else {
+        panic!("{event:?}")
+    };
     assert_eq!((seq, missing), (acks.seq, vec!["c".to_owned()]));
     let counts = meshes[0].metrics().acks;
     assert!(counts.contains(&("unconfirmed", 1)) && counts.contains(&("met", 0)), "{counts:?}");

@@ -1,6 +1,7 @@
 //! Replicas that are opened with different settings.
 
-use weft::{Json, Mesh, Raw, ReplicatedError};
+use weft::replicated::ReplicatedError;
+use weft::{Json, Mesh, Raw};
 
 use crate::virtual_time::*;
 

@@ -3,9 +3,10 @@
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
+use weft::codec::CodecError;
 use weft::strong::limits::LEASED_NAMESPACES_MAX;
 use weft::strong::{Error, Op, Strong};
-use weft::{Codec, CodecError, Mesh, Raw};
+use weft::{Codec, Mesh, Raw};
 use weft_test_support::wait_until_async;
 
 use crate::cluster::{Cluster, DEADLINE, numbers, read, standalone};

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 use std::time::Duration;
 
+use weft::Codec;
+use weft::codec::CodecError;
 use weft::sim::history::{HistoryError, Observed, Step, Transaction};
 use weft::sim::{Draw, History, HostileBytes, Sim};
 use weft::strong::{Error, Strong};
-use weft::{Codec, CodecError};
 
 use crate::cluster::NAMES;
 

@@ -27,8 +27,7 @@ use source::Source;
 /// The services of `weft-mesh`, the modules on top of them, and the one file through which the core
 /// may use them. Every other module is the core.
 const SERVICES: &[&str] = &["replicated", "channel", "extension", "strong", "sources", "region"];
-const ON_TOP: &[&str] =
-    &["service_api", "presets", "hostile", "sim", "compat", "status", "root_aliases"];
+const ON_TOP: &[&str] = &["service_api", "presets", "hostile", "sim", "status"];
 const BOUNDARY: &str = "services";
 
 fn library_layers() -> Vec<Layer> {
@@ -103,12 +102,10 @@ fn library_layers() -> Vec<Layer> {
         layer("sim").only(&services_and(&[
             "view", "watch", "seeds", "runtime", "peer", "station", "run", "inspect", "mesh",
         ])),
-        layer("compat").only(&services_and(&["view", "mesh", "sim"])),
         // These only re-export.
         layer("codec"),
         layer("invalidation"),
         layer("status"),
-        layer("root_aliases"),
     ]);
     order
 }

@@ -11,9 +11,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use weft::cache::AnnounceError;
+use weft::cache::{AnnounceError, GroupWrite};
 use weft::invalidation::AckError;
-use weft::{Cache, GroupWrite, Mesh, monotonic_nanos};
+use weft::mesh::monotonic_nanos;
+use weft::{Cache, Mesh};
 use weft_proto::id::{ClusterName, KeyHasher, PeerName};
 use weft_proto::limits::GROUP_KEYS_MAX;
 

@@ -13,8 +13,10 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use tokio::sync::mpsc::{Receiver, channel};
-use weft::monotonic_nanos;
-use weft::{Cache, MemberState, Mesh, WatchBatch};
+use weft::mesh::monotonic_nanos;
+use weft::status::MemberState;
+use weft::watch::WatchBatch;
+use weft::{Cache, Mesh};
 
 use crate::application::{Application, Progress, compare, open_cache};
 use crate::journal::{AppliedWriter, Origin};

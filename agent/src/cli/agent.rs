@@ -15,8 +15,9 @@ use clap::Args;
 use tokio::signal::unix::Signal;
 use tracing::{info, warn};
 use weft::broker::DynBroker;
+use weft::region::GatewayError;
 use weft::status::code;
-use weft::{GatewayError, Key, Mesh, StartError};
+use weft::{Key, Mesh, StartError};
 use weft_resp::{Listener, Server};
 
 use super::control::AgentControl;

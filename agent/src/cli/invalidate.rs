@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use serde::Serialize;
-use weft::{Stage, Wait};
+use weft::Stage;
+use weft::region::Wait;
 
 use super::client::{Client, ClientArgs, list};
 use super::exit::{self, EXIT_CODES_HELP, Failure, NEGATIVE, USAGE};

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tracing::warn;
-use weft::status::code;
-use weft::{Finding, Mesh, Severity};
+use weft::Mesh;
+use weft::status::{Finding, Severity, code};
 
 use crate::config::{AgentConfig, read_keys};
 

@@ -162,12 +162,6 @@ enum Command {
     #[cfg(feature = "strong")]
     #[command(hide = true, name = strong::supervisor::SUBCOMMAND)]
     Supervisor(strong::supervisor::SupervisorArgs),
-    /// Point to the separate `weft-sim` program.
-    #[command(hide = true, disable_help_flag = true)]
-    Sim {
-        #[arg(value_name = "ARGS", trailing_var_arg = true, allow_hyphen_values = true)]
-        _arguments: Vec<OsString>,
-    },
 }
 
 /// Runs the `weft` command with the arguments of this process and returns its exit code.
@@ -284,10 +278,5 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Version(_) => about::version(&Cli::command()),
         Command::DemoPeer(args) => Ok(weft_demo::run_peer(args)?),
         Command::DemoLivePeer(args) => Ok(demo::peer::run(&args)?),
-        Command::Sim { .. } => Err(Failure::new(
-            exit::USAGE,
-            "the simulator is the separate program `weft-sim`; in a checkout, run \
-             `cargo run --release -p weft-sim`",
-        )),
     }
 }

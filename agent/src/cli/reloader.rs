@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tracing::{error, info, warn};
-use weft::{Key, KeyId};
+use weft::Key;
+use weft::mesh::KeyId;
 
 use super::notify::{Topic, set_status};
 use super::secrets::{Secrets, read_secrets};

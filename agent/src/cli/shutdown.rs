@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{error, info, warn};
-use weft::{LeaveReport, Mesh};
+use weft::Mesh;
+use weft::mesh::LeaveReport;
 use weft_resp::Server;
 
 use super::exit::{self, AGENT, Failure, INTERRUPTED};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tracing::warn;
+use weft::Mesh;
 use weft::inspect::Summary;
-use weft::status::{code, sources};
-use weft::{Finding, Mesh, Severity};
+use weft::status::{Finding, Severity, code, sources};
 use weft_store::source::SERVER_FIGURE;
 
 use crate::http::may_use;

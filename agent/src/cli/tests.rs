@@ -98,16 +98,6 @@ fn replicated_flags_accept_hidden_held_aliases() {
 }
 
 #[test]
-fn sim_points_to_weft_sim_for_any_arguments() {
-    for line in ["weft sim", "weft sim --help", "weft sim -h", "weft sim storm --seed 7 -- -x"] {
-        let failure = run(parse(line).expect(line).command).expect_err(line);
-        assert_eq!(failure.code, exit::USAGE, "{line}");
-        assert!(failure.message.contains("cargo run --release -p weft-sim"), "{line}");
-    }
-    assert!(Cli::command().find_subcommand("sim").expect("a subcommand").is_hide_set());
-}
-
-#[test]
 fn long_help_has_a_summary_and_examples() {
     let mut commands = vec![Cli::command()];
     while let Some(mut command) = commands.pop() {

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
+use weft::Health;
+use weft::status::Severity;
 use weft::text::duration;
-use weft::{Health, Severity};
 
 use super::client::{Client, check_response};
 use super::exit::{AGENT, Failure};

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use weft::SeedSpec;
+use weft::mesh::SeedSpec;
 
 use super::error::ConfigError;
 use super::settings::AgentConfig;

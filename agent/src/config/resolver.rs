@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
+use weft::mesh::{InvalidSeed, SeedSpec};
 use weft::setting::value::Seed;
-use weft::{InvalidSeed, SeedSpec};
 
 use super::error::{ConfigError, one_line};
 use super::layer::{Layer, Raw};

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use weft::broker::DynBroker;
+use weft::invalidation::Scope;
+use weft::mesh::{DEFAULT_PORT, FailureDetector, HorizonPolicy, Multicast};
+use weft::region::GatewayBuilder;
 use weft::setting::address::default_ip;
-use weft::{
-    DEFAULT_PORT, FailureDetector, Gateway, GatewayBuilder, HealthRules, HorizonPolicy, Key, Mesh,
-    MeshBuilder, Multicast, Scope,
-};
+use weft::{Gateway, HealthRules, Key, Mesh, MeshBuilder};
 use weft_proto::id::{ClusterName, Label, PeerName};
 
 use super::broker;

@@ -1,6 +1,6 @@
 //! Validation of rules that involve several settings.
 
-use weft::SeedSpec;
+use weft::mesh::SeedSpec;
 
 use super::error::ConfigError;
 use super::schema::{SettingSource, Sourced};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use weft::Scope;
+use weft::invalidation::Scope;
 pub(super) use weft::setting::value::{
     address, bind, cluster, failure_detector, horizon, label, member_count, probe_interval,
     reachable, send_interval, switch, without_scheme,

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use weft::{Member, Mesh, MeshBuilder};
+use weft::status::Member;
+use weft::{Mesh, MeshBuilder};
 
 const METADATA_KEY: &str = "weft.commit";
 

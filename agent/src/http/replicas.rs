@@ -3,7 +3,8 @@
 //! Peers list their replicated namespaces in their member metadata. The list is advisory: it
 //! spreads by gossip, its size is limited, and peers of earlier releases do not have it.
 
-use weft::{Member, Mesh, MeshBuilder};
+use weft::status::Member;
+use weft::{Mesh, MeshBuilder};
 
 /// The metadata key that the library maintains. Its value is a space-separated list.
 const METADATA_KEY: &str = "weft.replicated";

@@ -17,7 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tracing::{debug, warn};
-use weft::monotonic_nanos;
+use weft::mesh::monotonic_nanos;
 
 use super::disconnect::{Handler, Pulse, Requester};
 use super::limits::{

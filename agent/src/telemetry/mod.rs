@@ -12,7 +12,7 @@ pub(crate) mod peer;
 pub(crate) mod process;
 pub(crate) mod prometheus;
 
-use weft::{Family, MetricKind};
+use weft::status::{Family, MetricKind};
 
 /// Returns a gauge with one sample and no labels.
 fn gauge(name: &'static str, help: &'static str, value: f64) -> Family {

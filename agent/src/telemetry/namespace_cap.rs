@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::mem;
 
-use weft::{Family, MetricKind, Times};
+use weft::status::{Family, MetricKind, Times};
 
 /// Keeps a peer at about 5,000 series.
 const LABELS_MAX: usize = 100;

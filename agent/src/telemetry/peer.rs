@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use weft::Health;
 use weft::inspect::{LinkSummary, RoleSummary, Summary};
-use weft::{Family, Finding, Health, Member, MemberState, MetricKind};
+use weft::status::{Family, Finding, Member, MemberState, MetricKind};
 
 use super::gauge;
 
@@ -102,7 +103,7 @@ fn links(links: &[LinkSummary]) -> impl Iterator<Item = Family> {
 
 #[cfg(test)]
 mod tests {
-    use weft::Severity;
+    use weft::status::Severity;
 
     use super::*;
     use crate::telemetry::prometheus::render;

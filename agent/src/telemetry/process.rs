@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
-use weft::{Family, MetricKind};
+use weft::status::{Family, MetricKind};
 
 const USES_PROC: bool = cfg!(all(target_os = "linux", not(feature = "portable")));
 

@@ -6,7 +6,7 @@
 
 use std::fmt::{self, Write as _};
 
-use weft::{Family, MetricKind};
+use weft::status::{Family, MetricKind};
 
 /// The content type that scrapers expect.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -108,7 +108,7 @@ impl fmt::Display for Number {
 mod tests {
     use std::time::Duration;
 
-    use weft::Times;
+    use weft::status::Times;
 
     use super::*;
 

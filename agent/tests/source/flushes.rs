@@ -1,6 +1,6 @@
 //! Events that must flush nothing, or only the namespaces of one table.
 
-use weft::RecordKind;
+use weft::watch::RecordKind;
 
 use crate::harness::{
     Deployment, Entries, Mode, USERS, in_both_modes, records, table, users, wait_for_failure,

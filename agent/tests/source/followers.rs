@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tempfile::tempdir;
-use weft::{Finding, Mesh};
+use weft::Mesh;
+use weft::status::Finding;
 use weft_test_support::proxy::Proxy;
 use weft_test_support::{ports, wait_until};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use weft::RecordKind;
+use weft::watch::RecordKind;
 use weft_test_support::wait_until;
 
 use crate::agents::Agent;

@@ -15,7 +15,9 @@ use std::{io, process, thread};
 
 use anyhow::{Context as _, bail, ensure};
 use serde::{Deserialize, Serialize};
-use weft::{BatchWatch, Cache, Gateway, Key as MeshKey, Mesh, Metrics, RecordKind, WatchBatch};
+use weft::status::Metrics;
+use weft::watch::{BatchWatch, RecordKind, WatchBatch};
+use weft::{Cache, Gateway, Key as MeshKey, Mesh};
 
 use crate::journal::{self, Entry};
 use crate::keys::{self, CLUSTER, Key, MESH_KEY, NAMESPACE};

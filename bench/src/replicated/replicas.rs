@@ -8,7 +8,8 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::ValueEnum;
 use tokio::task::JoinSet;
-use weft::{Cache, Mesh, Raw, Replicated, ReplicatedBuilder};
+use weft::replicated::ReplicatedBuilder;
+use weft::{Cache, Mesh, Raw, Replicated};
 
 use super::workload::{BATCH_WRITERS, OTHER_REPLICAS, batch_len, key, sample};
 use crate::local_mesh;

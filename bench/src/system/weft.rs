@@ -13,10 +13,9 @@ use anyhow::{Context, bail};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use weft::{
-    BatchWatch, Cache, Gateway, Invalidate, Key as MeshKey, Mesh, MeshBuilder, RecordKind, Status,
-    WatchBatch, WatchFilter,
-};
+use weft::status::Status;
+use weft::watch::{BatchWatch, RecordKind, WatchBatch};
+use weft::{Cache, Gateway, Invalidate, Key as MeshKey, Mesh, MeshBuilder, WatchFilter};
 
 use super::{AppliedLog, Publisher, Receiver, StopSignal, TrafficProbe};
 use crate::keys::{CLUSTER, Key, MESH_KEY, NAMESPACE};

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
-use weft::{Finding, Mesh};
+use weft::Mesh;
+use weft::status::Finding;
 
 use super::driver::Driver;
 use super::item::Item;

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use weft::{Applied, FlushCause, RecordKind, WatchEvent};
+use weft::watch::{Applied, RecordKind};
+use weft::{FlushCause, WatchEvent};
 
 use super::event::Event;
 use super::item::Item;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::sync::{Notify, watch};
-use weft::{Cursor, Mesh, ReplicatedError};
+use weft::replicated::ReplicatedError;
+use weft::{Cursor, Mesh};
 
 use super::bugs::Bug;
 use super::change::{Change, Gap};
@@ -32,7 +33,7 @@ pub(super) struct Driver {
     pub(super) mesh: Mesh,
     pub(super) sink: DynSink,
     pub(super) monitor: Arc<Monitor>,
-    pub(super) key_request: weft::KeyRequest,
+    pub(super) key_request: weft::invalidation::KeyRequest,
     /// Closed or `true` once the runner must stop.
     pub(super) stop: watch::Receiver<bool>,
 }

@@ -5,7 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use weft::{Member, Mesh};
+use weft::Mesh;
+use weft::status::Member;
 
 use super::bugs::Bug;
 use super::shared::SharedState;

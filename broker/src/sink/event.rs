@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use weft::{Applied, RecordKind};
+use weft::watch::{Applied, RecordKind};
 
 /// The value of the `v` field. New fields and kinds do not change it.
 const VERSION: u8 = 1;

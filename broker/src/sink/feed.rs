@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::sync::Notify;
-use weft::{Applied, Cursor, Flushed, Mesh, Watch, WatchEvent, WatchFilter};
+use weft::watch::{Applied, Flushed};
+use weft::{Cursor, Mesh, Watch, WatchEvent, WatchFilter};
 
 use super::change::{Change, Gap, changes};
 use super::election::RENEW_INTERVAL;

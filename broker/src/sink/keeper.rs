@@ -4,7 +4,8 @@ use std::mem::take;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use weft::{Finding, Mesh};
+use weft::Mesh;
+use weft::status::Finding;
 
 use super::bugs::Bug;
 use super::change::{Change, Gap};

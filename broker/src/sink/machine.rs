@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use weft::RecordKind;
+use weft::watch::RecordKind;
 
 use super::bugs::Bug;
 use super::change::{Change, Gap};

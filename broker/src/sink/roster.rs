@@ -10,8 +10,9 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use weft::status::code;
-use weft::{Finding, Mesh, Raw, Replicated, ReplicatedError, Severity};
+use weft::replicated::ReplicatedError;
+use weft::status::{Finding, Severity, code};
+use weft::{Mesh, Raw, Replicated};
 
 use super::builder::SinkRunner;
 use super::roster_file::{Histories, RosterFile};

@@ -39,7 +39,7 @@ impl RosterFile {
     /// Reads the file, if there is one. A file that is unusable is renamed and reported.
     pub(super) fn load(directory: &Path, cluster: &str) -> Self {
         let path = directory.join("sinks.roster");
-        weft::remove_abandoned_files(&path, MAGIC);
+        weft::atomic_file::remove_abandoned(&path, MAGIC);
         let sinks = read(&path, cluster).unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
                 let kept = path.with_extension("roster.invalid");
@@ -73,7 +73,7 @@ impl RosterFile {
         let (cluster, sinks) = (self.cluster.clone(), Vec::from_iter(sinks.clone()));
         let contents = Contents { version: VERSION, cluster, sinks };
         self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        weft::replace_file(&self.path, |file| Ok(serde_json::to_writer(file, &contents)?))
+        weft::atomic_file::replace(&self.path, |file| Ok(serde_json::to_writer(file, &contents)?))
     }
 }
 

@@ -21,10 +21,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use weft::{
-    Cursor, KeyRequest, Member, Mesh, Raw, RecordKind, Replicated, ReplicatedError,
-    ReplicatedWrite, WatchEvent, WatchFilter,
-};
+use weft::invalidation::KeyRequest;
+use weft::replicated::{ReplicatedError, ReplicatedWrite};
+use weft::status::Member;
+use weft::watch::RecordKind;
+use weft::{Cursor, Mesh, Raw, Replicated, WatchEvent, WatchFilter};
 
 use super::change::Gap;
 use super::set_aside::Saved;

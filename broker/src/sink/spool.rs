@@ -63,7 +63,7 @@ impl Spool {
         cluster: &str,
         namespace: &str,
     ) -> Result<Option<Self>, String> {
-        weft::remove_abandoned_files(path, MAGIC);
+        weft::atomic_file::remove_abandoned(path, MAGIC);
         let problem = match weft::file::open(path).and_then(Self::parse) {
             Ok(spool) if spool.version != VERSION => "a later release wrote it".to_owned(),
             Ok(spool) if (&*spool.cluster, &*spool.namespace) == (cluster, namespace) => {
@@ -89,7 +89,7 @@ impl Spool {
 
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        weft::replace_file(path, |file| Ok(serde_json::to_writer(file, self)?))
+        weft::atomic_file::replace(path, |file| Ok(serde_json::to_writer(file, self)?))
     }
 }
 

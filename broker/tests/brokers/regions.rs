@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use weft::broker::{Broker, BrokerError, Session};
-use weft::{
-    Cache, Gateway, GatewayBuilder, GatewayError, Key, Mesh, MeshBuilder, Raw, RegionStatus,
-    Replicated, Stage,
-};
+use weft::region::{GatewayBuilder, GatewayError, RegionStatus};
+use weft::{Cache, Gateway, Key, Mesh, MeshBuilder, Raw, Replicated, Stage};
 use weft_broker::{DynBroker, MemoryBroker};
 use weft_test_support::servers::Server;
 use weft_test_support::wait_until_async;

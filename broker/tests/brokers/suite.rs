@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, StreamExt as _};
-use weft::{BrokerStatus, Cache, Key, Mesh};
+use weft::status::BrokerStatus;
+use weft::{Cache, Key, Mesh};
 use weft_broker::DynBroker;
 use weft_test_support::wait_until_async;
 

@@ -500,8 +500,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             stats.replaced += shard.counts.replaced;
             stats.capacity_misses += shard.counts.capacity_misses;
         }
-        #[expect(deprecated, reason = "fills in the field's earlier name")]
-        CacheStats { inserts: stats.writes, ..stats }
+        stats
     }
 
     /// Returns the current time in nanoseconds. It is precise only if a staleness bound depends on

@@ -14,8 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft::extension::{After, MemberId};
-use weft::status::code;
-use weft::{Finding, Severity};
+use weft::status::{Finding, Severity, code};
 
 use super::overrides::Overrides;
 use super::regions::MemorySettings;

@@ -137,7 +137,7 @@ pub struct Stats {
     /// Whether reads are refused because of [`Config::max_staleness`].
     pub is_stale: bool,
     /// The lasting reasons for refusing requests, and the settings that differ from other servers'.
-    pub findings: Vec<weft::Finding>,
+    pub findings: Vec<weft::status::Finding>,
     pub(crate) databases: [DatabaseStats; DATABASES],
 }
 

@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft::extension::{After, MemberId};
-use weft::status::code;
-use weft::{Finding, Severity};
+use weft::status::{Finding, Severity, code};
 
 use super::{Engine, admin};
 use crate::bugs::Bug;

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft::Finding;
-use weft::Severity::{Critical, Warning};
 use weft::inspect::LASTING;
-use weft::status::code;
+use weft::status::Severity::{Critical, Warning};
+use weft::status::{Finding, code};
 
 use super::Engine;
 use crate::bugs::Bug;

@@ -11,8 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weft::extension::{Change, ChangeKind, Entry, HIDDEN_TAG, SetOptions};
-use weft::status::code;
-use weft::{Finding, Severity};
+use weft::status::{Finding, Severity, code};
 
 use super::Engine;
 use crate::bugs::Bug;

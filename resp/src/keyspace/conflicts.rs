@@ -1,9 +1,8 @@
 //! Reports the elements that were lost in a conflict between two leaders, and the memory that it
 //! costs to prepare for one.
 
-use weft::status::code;
+use weft::status::{Finding, Severity, code};
 use weft::text::excerpt;
-use weft::{Finding, Severity};
 
 use super::Keyspace;
 use super::collection::StreamId;

@@ -8,8 +8,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use weft::extension::{ELEMENT_PREFIX, Entry};
-use weft::status::code;
-use weft::{Finding, Severity};
+use weft::status::{Finding, Severity, code};
 
 use super::collection::AnyCollection;
 use super::layout::{Element, Kind};

@@ -1,7 +1,7 @@
 //! Describes the databases in a peer's summary as their clients see them, instead of as replicas.
 
-use weft::Finding;
 use weft::inspect::Summary;
+use weft::status::Finding;
 
 use crate::engine::Stats;
 

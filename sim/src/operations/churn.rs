@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use weft::sim::{PeerAt, Sim};
-use weft::{Finding, Severity};
+use weft::status::{Finding, Severity};
 use weft_broker::sink::SinkRunner;
 use weft_proto::event::FlushReason;
 use weft_proto::node::{RetirementBug, RetirementConfig};

@@ -4,7 +4,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use super::Fixture;
-use crate::{Cache, EntryOptions, Load, Written};
+use crate::cache::Written;
+use crate::{Cache, EntryOptions, Load};
 
 type Attachment = (EntryOptions, fn(&Cache<u32>));
 

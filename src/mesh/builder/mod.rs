@@ -514,7 +514,7 @@ impl MeshBuilder {
     /// Sets the number of recent batches that are buffered for watchers.
     ///
     /// A [`Watch`](crate::Watch) that falls further behind catches up from the repair log. A
-    /// [`BatchWatch`](crate::BatchWatch) misses the batches instead. Defaults to 4,096. Must be
+    /// [`BatchWatch`](crate::watch::BatchWatch) misses the batches instead. Defaults to 4,096. Must be
     /// between 16 and 1,048,576.
     #[must_use]
     pub const fn watch_capacity(mut self, batches: usize) -> Self {
@@ -552,7 +552,7 @@ impl MeshBuilder {
         self
     }
 
-    /// Adds a metadata entry that other peers can read in [`Member::facts`](crate::Member::facts).
+    /// Adds a metadata entry that other peers can read in [`Member::facts`](crate::status::Member::facts).
     ///
     /// Use it for information such as a service address. Metadata spreads by gossip and can take
     /// tens of seconds to arrive. A key is 1 to 64 printable ASCII characters without spaces, and a

@@ -5,7 +5,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::*;
-use crate::{CoherenceState, Description, Policy, Raw, Tier, Versioned};
+use crate::cache::Description;
+use crate::{CoherenceState, Policy, Raw, Tier, Versioned};
 
 /// Rounds to seconds, because entries store their times with a resolution of about 20 ms.
 fn times(description: &Description) -> [Option<u64>; 2] {

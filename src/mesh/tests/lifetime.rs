@@ -7,7 +7,10 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 
 use super::*;
-use crate::{CodecError, Load, Policy, Raw, ReplicatedError, Written};
+use crate::cache::Written;
+use crate::codec::CodecError;
+use crate::replicated::ReplicatedError;
+use crate::{Load, Policy, Raw};
 
 async fn eventually(what: &str, done: impl Fn() -> bool) {
     let start = Instant::now();
@@ -96,7 +99,7 @@ async fn local_caches_and_abandoned_loads_do_not_keep_the_peer_running() {
 #[tokio::test]
 async fn loader_with_a_weak_handle_does_not_keep_the_peer_running() {
     let mesh = peer().start().await.unwrap();
-    let cell = Arc::new(OnceLock::<crate::WeakLoadingCache<u8>>::new());
+    let cell = Arc::new(OnceLock::<crate::loading::WeakLoadingCache<u8>>::new());
     let own = Arc::clone(&cell);
     let loader = move |_: Load<u8>| {
         let base = own.get().and_then(|weak| weak.upgrade()?.get("base"));

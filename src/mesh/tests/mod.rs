@@ -102,7 +102,7 @@ fn error_chains_state_their_cause_once() {
         MulticastError::List { group: addr, source: cause() }.into(),
         MulticastError::Bind { group: addr, source: bind() }.into(),
         MulticastError::Join { group: addr, interface: "lo".into(), source: cause() }.into(),
-        crate::RestoreError::File(cause()).into(),
+        crate::cache::RestoreError::File(cause()).into(),
         ReplicatedError::Snapshot { path: "file".into(), error: cause() }.into(),
     ];
     for error in errors {

@@ -4,7 +4,8 @@ use std::convert::Infallible;
 use std::fmt::{Debug, Display};
 
 use super::*;
-use crate::{FetchError, Load, LoadingBuilder, Policy, Raw, Versioned};
+use crate::loading::LoadingBuilder;
+use crate::{FetchError, Load, Policy, Raw, Versioned};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -181,7 +181,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     ///
     /// It reaches only regions to which [gateways](crate::MeshBuilder::separate_regions) forward
     /// the namespace. With an empty list it stays in this region. By default the
-    /// [scope](crate::Scope) of each key decides. Regions that are not named relay the record
+    /// [scope](crate::invalidation::Scope) of each key decides. Regions that are not named relay the record
     /// without applying it. An invalid name fails with [`PublishError::InvalidRegion`].
     pub fn only_regions<R: AsRef<str>>(mut self, regions: impl IntoIterator<Item = R>) -> Self {
         let mut labels = Vec::new();

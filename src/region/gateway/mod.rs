@@ -204,7 +204,7 @@ impl GatewayBuilder {
     ///
     /// All gateways, in all regions, must carry the same namespaces. They must also open every
     /// carried [replicated namespace](Mesh::replicated), or its writes are not reported as applied.
-    /// A namespace that names [regions](crate::ReplicatedBuilder::regions) is opened only there.
+    /// A namespace that names [regions](crate::replicated::ReplicatedBuilder::regions) is opened only there.
     #[doc(alias = "forward")]
     pub fn carry(mut self, namespaces: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.carries.extend(namespaces.into_iter().map(Into::into));
@@ -313,7 +313,7 @@ impl GatewayBuilder {
     /// Keeps the gateway's state in the file `gateway.state` in this directory. Give each gateway its own.
     ///
     /// A region whose gateways all restart then resumes its imports instead of flushing. Under the
-    /// [strict](crate::HorizonPolicy::Strict) policy, a restarted gateway also withholds the lag and
+    /// [strict](crate::mesh::HorizonPolicy::Strict) policy, a restarted gateway also withholds the lag and
     /// `applied` until the members that it knew have been met or [forgotten](Mesh::forget).
     ///
     /// The file is written at most once a second. Its first line is `weft-gateway 1 CLUSTER

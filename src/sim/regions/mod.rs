@@ -162,7 +162,7 @@ struct RegionConfig {
     is_causal: bool,
     /// Injected bug: only gateways are seeds, so a restarted one cannot miss an application peer.
     few_seeds: bool,
-    /// See [`GatewayBuilder::min_members`](crate::GatewayBuilder::min_members).
+    /// See [`GatewayBuilder::min_members`](crate::region::GatewayBuilder::min_members).
     min_members: usize,
     /// Whether the links to other regions are narrow even without faults.
     has_narrow_links: bool,

@@ -6,7 +6,8 @@ use weft_test_support::seeds::long_sweep;
 
 use crate::mesh::HorizonPolicy::{self, Available, Strict};
 use crate::sim::{PeerAt, Sim};
-use crate::{Cache, Finding, Mesh};
+use crate::status::Finding;
+use crate::{Cache, Mesh};
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(100);

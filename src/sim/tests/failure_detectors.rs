@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use weft_proto::member::{MemberEvent, MemberState};
 
-use crate::FailureDetector::{self, Lan, Local, Wan};
+use crate::mesh::FailureDetector::{self, Lan, Local, Wan};
 use crate::sim::{Note, PeerAt, Sim};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -7,9 +7,10 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 
 use crate::bugs::{Bug, Bugs};
+use crate::mesh::HorizonPolicy;
 use crate::region::{Gateway, GatewayBuilder};
 use crate::sim::{PeerAt, Sim};
-use crate::{HorizonPolicy, Key, Mesh, Raw, Stage, Versioned, WatchFilter};
+use crate::{Key, Mesh, Raw, Stage, Versioned, WatchFilter};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -6,7 +6,8 @@ use futures_util::FutureExt as _;
 use weft_test_support::seeds::long_sweep;
 
 use crate::sim::{PeerAt, Sim};
-use crate::{Finding, Health, Mesh, MeshBuilder, Raw, Severity};
+use crate::status::{Finding, Severity};
+use crate::{Health, Mesh, MeshBuilder, Raw};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The time within which a finding must appear, and clear after the repair.

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 
+use crate::cache::Written;
 use crate::key_trace::{TraceEvent, TraceLane, TraceRequest, TracedRecord};
 use crate::sim::{PeerAt, Sim, StartOptions};
-use crate::{Cache, EntryOptions, Raw, Versioned, Written};
+use crate::{Cache, EntryOptions, Raw, Versioned};
 
 const SETTLE: Duration = Duration::from_millis(50);
 const KEY: &str = "eu/ann";

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::LeaveReport;
+use crate::mesh::LeaveReport;
 use crate::sim::{PeerAt, Sim};
 
 const SECOND: Duration = Duration::from_secs(1);

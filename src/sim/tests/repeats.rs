@@ -4,10 +4,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use super::waits::{SECOND, fleet};
-use crate::cache::AnnounceError;
+use crate::cache::{AnnounceError, Written};
+use crate::invalidation::AckError;
 use crate::registry::AnyCache as _;
 use crate::sim::{PeerAt, Sim};
-use crate::{AckError, Cache, CacheError, EntryOptions, Mesh, Written};
+use crate::{Cache, CacheError, EntryOptions, Mesh};
 
 /// The latest time of a repeat after one second.
 const DUE: Duration = Duration::from_millis(1_450);

@@ -6,8 +6,9 @@ use std::time::Duration;
 use weft_cache::Usage;
 
 use super::waits::{SECOND, fleet};
+use crate::mesh::HorizonPolicy;
 use crate::sim::{PeerAt, Sim, StartOptions};
-use crate::{Cache, EntryOptions, HorizonPolicy, Invalidate, Load, Mesh, Priority, Raw};
+use crate::{Cache, EntryOptions, Invalidate, Load, Mesh, Priority, Raw};
 
 #[test]
 fn dropped_write_covers_a_commit_thirty_seconds_later() {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 
+use crate::cache::Unconfirmed;
 use crate::sim::{PeerAt, Sim};
 use crate::{
-    Cache, EntryOptions, Plan, Policy, Priority, Raw, Tier, Unconfirmed, Versioned, WriteError,
-    WriteFacts,
+    Cache, EntryOptions, Plan, Policy, Priority, Raw, Tier, Versioned, WriteError, WriteFacts,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(1);

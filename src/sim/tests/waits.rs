@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use crate::invalidation::AckError;
 use crate::sim::{PeerAt, Sim};
-use crate::{AckError, ConsistencyToken, EntryOptions, Mesh, Tier};
+use crate::{ConsistencyToken, EntryOptions, Mesh, Tier};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 

@@ -7,7 +7,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
-use weft::{CacheBuilder, CacheError, Codec, Digest, LoadingBuilder};
+use weft::cache::Digest;
+use weft::loading::LoadingBuilder;
+use weft::{CacheBuilder, CacheError, Codec};
 
 use super::compare::Differences;
 use super::counts::Counts;

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
-use weft::Figure;
+use weft::status::Figure;
 
 use super::schedule::Schedule;
 use super::{SaveError, StoredCache};

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use weft::Figure;
+use weft::status::Figure;
 
 /// The counters of one cache.
 #[derive(Debug, Default)]

@@ -39,7 +39,9 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tokio::task::JoinHandle;
-use weft::{CodecError, EntryOptions, LoadingCache, PublishError, Unconfirmed, Written};
+use weft::cache::{Unconfirmed, Written};
+use weft::codec::CodecError;
+use weft::{EntryOptions, LoadingCache, PublishError};
 
 pub use self::builder::StoredBuilder;
 use self::compare::Differences;

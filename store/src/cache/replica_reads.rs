@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft::WeakCache;
+use weft::cache::WeakCache;
 
 use crate::client::{RETRY_AFTER, StoreClient};
 use crate::replica::Source;

@@ -6,7 +6,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use weft::{Answer, Codec, CodecError, EntryOptions, Load, Loader};
+use weft::codec::CodecError;
+use weft::loading::Loader;
+use weft::{Answer, Codec, EntryOptions, Load};
 
 use super::write_behind::WriteQueue;
 use crate::client::StoreClient;

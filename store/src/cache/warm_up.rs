@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use weft::Reservations;
+use weft::cache::Reservations;
 
 use super::StoredCache;
 use super::schedule::Schedule;

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use weft::{Applied, WatchEvent, WatchFilter};
+use weft::watch::Applied;
+use weft::{WatchEvent, WatchFilter};
 
 use super::election::Invalidation;
 use super::feed::{Fault, FaultKind};

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use weft::{AckError, Invalidate, Mesh, PublishError};
+use weft::invalidation::AckError;
+use weft::{Invalidate, Mesh, PublishError};
 
 use super::election::Invalidation;
 use super::feed::{Change, ChangeKind, Fault};

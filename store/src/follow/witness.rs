@@ -11,7 +11,8 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use weft::{Member, Mesh};
+use weft::Mesh;
+use weft::status::Member;
 
 use super::ChannelName;
 use super::election::Heartbeat;

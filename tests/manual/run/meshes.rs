@@ -4,7 +4,8 @@ use std::fs;
 
 use futures_util::FutureExt as _;
 use pollster::block_on;
-use weft::{Mesh, Raw, WatchBatch, new_key};
+use weft::watch::WatchBatch;
+use weft::{Mesh, Raw, new_key};
 use weft_test_support::wait_until;
 
 use crate::{ANY_PORT, DEADLINE, peer, places, start};

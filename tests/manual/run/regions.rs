@@ -1,7 +1,8 @@
 //! Examples that need several regions.
 
 use futures_util::FutureExt as _;
-use weft::{Gateway, Key, Mesh, MeshBuilder, RecordKind, WatchEvent, WatchFilter, new_key};
+use weft::watch::RecordKind;
+use weft::{Gateway, Key, Mesh, MeshBuilder, WatchEvent, WatchFilter, new_key};
 use weft_test_support::wait_until_async;
 
 use crate::{ANY_PORT, DEADLINE, peer, places, start};

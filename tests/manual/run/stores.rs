@@ -3,7 +3,8 @@
 use futures_util::FutureExt as _;
 use sqlx::PgPool;
 use tokio::runtime::Runtime;
-use weft::{RecordKind, WatchEvent, WatchFilter};
+use weft::watch::RecordKind;
+use weft::{WatchEvent, WatchFilter};
 use weft_test_support::wait_until_async;
 
 use crate::servers::{Kind, Server};

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use weft::{
-    Gateway, GatewayBuilder, KnownRegion, Mesh, MeshBuilder, Stage, WatchEvent, WatchFilter,
-};
+use weft::region::{GatewayBuilder, KnownRegion};
+use weft::{Gateway, Mesh, MeshBuilder, Stage, WatchEvent, WatchFilter};
 use weft_proto::limits::LOG_BYTES_MIN;
 
 use self::setup::*;

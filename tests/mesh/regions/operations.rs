@@ -1,7 +1,8 @@
 //! Cross-region operations: scoped writes, and callers that wait for their progress.
 
 use futures_util::FutureExt as _;
-use weft::{OperationError, Priority, Raw, Regions, Versioned};
+use weft::region::{OperationError, Regions};
+use weft::{Priority, Raw, Versioned};
 
 use super::*;
 
@@ -88,7 +89,7 @@ async fn unsatisfiable_wait_is_rejected_before_publishing() {
 
 async fn scoped_records_pass_through_other_regions_without_effect() {
     let scopes = ["users us/* = us", "users eu/* = eu", "prices us/* = us", "prices = hub"];
-    let scopes = scopes.map(|text| text.parse::<weft::Scope>().expect("a scope"));
+    let scopes = scopes.map(|text| text.parse::<weft::invalidation::Scope>().expect("a scope"));
     let eu = region_with("eu", |peer| scopes.iter().cloned().fold(peer, MeshBuilder::scope)).await;
     let ([eu, hub, us], gateways, regions) = chain(eu).await;
     let at_gateway = hub.meshes[0].cache::<u64>("users").expect("a cache");

@@ -1,6 +1,8 @@
 //! The `applied` stage and the reported lag are either accurate or withheld with a warning.
 
-use weft::{HorizonPolicy, OperationError, Progress, PublishError, Raw, Replicated};
+use weft::mesh::HorizonPolicy;
+use weft::region::{OperationError, Progress};
+use weft::{PublishError, Raw, Replicated};
 
 use super::*;
 

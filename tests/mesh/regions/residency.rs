@@ -1,6 +1,8 @@
 //! Replicated namespaces that are limited to named regions.
 
-use weft::{OperationError, Raw, Replicated, ReplicatedError};
+use weft::region::OperationError;
+use weft::replicated::ReplicatedError;
+use weft::{Raw, Replicated};
 
 use super::sites::{connect, has, open_carts, set, site, traffic, wait_applied};
 use super::*;

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use weft::{Cache, Gateway, GatewayBuilder, Key, KnownRegion, Mesh, MeshBuilder};
+use weft::region::{GatewayBuilder, KnownRegion};
+use weft::{Cache, Gateway, Key, Mesh, MeshBuilder};
 
 use super::{POLL_INTERVAL, TIMEOUT, eventually, peer, start_cluster};
 

@@ -1,6 +1,8 @@
 //! Regions of one peer each, which is also the gateway, for tests that need several regions.
 
-use weft::{Raw, RegionTraffic, Regions, Replicated};
+use weft::region::Regions;
+use weft::status::RegionTraffic;
+use weft::{Raw, Replicated};
 
 use super::*;
 

@@ -1,6 +1,8 @@
 //! The counters of each link, and the gateway settings that change what crosses it.
 
-use weft::{GatewayError, OperationError, Raw, RegionTraffic, Versioned};
+use weft::region::{GatewayError, OperationError};
+use weft::status::RegionTraffic;
+use weft::{Raw, Versioned};
 
 use super::sites::{connect, has, open_carts, pause, set, site, traffic, wait_applied};
 use super::*;

@@ -1,7 +1,7 @@
 //! The tables of the fleet document: their columns, and the text and status of each cell.
 
-use weft::Severity;
 use weft::inspect::RoleSummary;
+use weft::status::Severity;
 
 use super::grid::{Cell, Column, Grid, Tone};
 use super::units::{age, bytes, count, micros, millis, percent};

@@ -72,7 +72,8 @@ pub(super) fn run(args: &BackupArgs) -> Result<ExitCode, Failure> {
 fn write_atomically(path: &Path, mut content: impl Read) -> io::Result<u64> {
     let beginning = read_beginning(&mut content)?;
     keep_other_history(path, BackupFile::position_of(&beginning))?;
-    let bytes = weft::replace_file(path, |file| io::copy(&mut beginning.chain(content), file))?;
+    let bytes =
+        weft::atomic_file::replace(path, |file| io::copy(&mut beginning.chain(content), file))?;
     // Unlike a snapshot, a backup fails if its directory cannot be synced.
     File::open(path.with_file_name("."))?.sync_all()?;
     Ok(bytes)
@@ -94,7 +95,7 @@ fn keep_other_history(path: &Path, new: Option<(u64, u64)>) -> io::Result<()> {
     let Some((group, revision)) = old.filter(is_other) else { return Ok(()) };
     let mut copy = path.as_os_str().to_owned();
     copy.push(format!(".{group:016x}-{revision}"));
-    weft::replace_file(Path::new(&copy), |file| io::copy(&mut File::open(path)?, file))?;
+    weft::atomic_file::replace(Path::new(&copy), |file| io::copy(&mut File::open(path)?, file))?;
     output::warn(&format!("the previous backup is newer or of another group; kept it as {copy:?}"));
     Ok(())
 }

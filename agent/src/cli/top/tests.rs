@@ -6,8 +6,8 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::KeyCode;
 use weft::inspect::RoleSummary;
+use weft::status::{Finding, Severity};
 use weft::text::is_invisible;
-use weft::{Finding, Severity};
 
 use super::*;
 use crate::http::types::{

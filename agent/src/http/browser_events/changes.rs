@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use weft::{Applied, RecordKind, WatchEvent};
+use weft::WatchEvent;
+use weft::watch::{Applied, RecordKind};
 
 /// Keys and tags per event. A store remembers this many to check its loads in flight.
 const SUBJECTS_MAX: usize = 256;

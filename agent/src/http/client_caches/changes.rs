@@ -1,7 +1,8 @@
 //! Reduces watch events to the invalidations that a client applies.
 
 use serde::Serialize;
-use weft::{Applied, RecordKind, WatchEvent};
+use weft::WatchEvent;
+use weft::watch::{Applied, RecordKind};
 
 /// An event is closed at this many records, which bounds the time between two yields.
 const RECORDS_MAX: usize = 1_024;

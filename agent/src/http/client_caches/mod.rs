@@ -14,7 +14,8 @@ use std::time::Duration;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
-use weft::{AckError, Mesh};
+use weft::Mesh;
+use weft::invalidation::AckError;
 
 use self::standing::Standing;
 pub(super) use self::stream::respond;

@@ -1,7 +1,6 @@
 //! Adapts the remedies of findings to a mesh that runs over a broker.
 
-use weft::Finding;
-use weft::status::code;
+use weft::status::{Finding, code};
 
 /// Replaces a remedy that concerns seeds, firewalls, multicast or the path MTU.
 pub(super) fn replace_udp_advice(finding: &mut Finding) {

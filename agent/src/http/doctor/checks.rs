@@ -3,10 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use weft::Finding;
-use weft::Severity::{self, Critical, Info, Warning};
 use weft::inspect::{InspectError, Links};
-use weft::status::code;
+use weft::status::Severity::{self, Critical, Info, Warning};
+use weft::status::{Finding, code};
 
 use super::evidence::{Evidence, Groups, Peer, duration, list};
 use super::{broker, clocks, network};

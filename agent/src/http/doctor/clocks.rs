@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use weft::status::code;
-use weft::{Finding, Severity};
+use weft::status::{Finding, Severity, code};
 
 use super::evidence::{Clock, Evidence, duration};
 

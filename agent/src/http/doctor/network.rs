@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use weft::Finding;
-use weft::Severity::{Critical, Info, Warning};
 use weft::inspect::{CANARY_TIMEOUT, InspectError};
-use weft::status::code;
+use weft::status::Severity::{Critical, Info, Warning};
+use weft::status::{Finding, code};
 
 use super::evidence::{Evidence, Groups, has_ack, list};
 

@@ -1,7 +1,7 @@
 //! The judgement of evidence that real processes cannot produce on demand.
 
 use weft::inspect::{Canary, InspectError, Links, PeerLink};
-use weft::{Finding, Severity};
+use weft::status::{Finding, Severity};
 
 use super::checks::judge;
 use super::evidence::{Clock, Evidence, Peer};

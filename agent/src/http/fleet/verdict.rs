@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use weft::status::code;
-use weft::{Finding, Health, Severity};
+use weft::Health;
+use weft::status::{Finding, Severity, code};
 
 use super::tracker::{Peer, Tracker};
 use crate::http::types::{FleetFinding, Report};

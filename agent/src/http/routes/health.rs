@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use weft::status::code;
-use weft::{Finding, Health, Severity};
+use weft::Health;
+use weft::status::{Finding, Severity, code};
 
 use crate::http::guard::AuthenticatedRequest;
 use crate::http::limits::{HEALTH_AGE_MAX, LOOP_TIMEOUT};

@@ -11,7 +11,9 @@ use axum::extract::{Query, State};
 use axum::{Extension, Json};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
-use weft::{AckError, Acked, Invalidate, OperationError, PublishError};
+use weft::invalidation::{AckError, Acked};
+use weft::region::OperationError;
+use weft::{Invalidate, PublishError};
 use weft_proto::id::Namespace;
 
 use super::operations::{reserve_wait, run_wait, with_wait_options};

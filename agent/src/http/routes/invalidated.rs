@@ -11,7 +11,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
-use weft::{AppliedBatch, RecordKind, WatchBatch};
+use weft::watch::{AppliedBatch, RecordKind, WatchBatch};
 use weft_proto::id::{ClusterName, KeyHasher, Namespace};
 use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::value::{ValueChange, ValueRecord};

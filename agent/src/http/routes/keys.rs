@@ -6,7 +6,8 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use weft::{Key, KeysError};
+use weft::Key;
+use weft::mesh::KeysError;
 use weft_proto::key::KeyId;
 use zeroize::Zeroizing;
 

@@ -3,7 +3,7 @@
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
-use weft::{Family, MetricKind};
+use weft::status::{Family, MetricKind};
 
 use crate::http::state::Admin;
 use crate::http::types::{RespStatus, SinkStatus, SnapshotStatus};
@@ -254,9 +254,10 @@ mod tests {
     use super::*;
     use crate::reference;
     use crate::telemetry::namespace_cap::NamespaceCap;
-    use weft::Metrics;
+    use weft::CacheStats;
     use weft::inspect::{LinkSummary, RoleSummary, Summary};
-    use weft::{CacheStats, ReplicatedMetrics};
+    use weft::status::Metrics;
+    use weft::status::ReplicatedMetrics;
 
     const PAGE: &str = "docs/reference/metrics.md";
 
@@ -303,7 +304,7 @@ mod tests {
         let mut metrics = Metrics::default();
         metrics.caches = vec![("users".to_owned(), CacheStats::default())];
         metrics.held = vec![ReplicatedMetrics::default()];
-        metrics.regions = vec![("us".to_owned(), weft::RegionTraffic::default())];
+        metrics.regions = vec![("us".to_owned(), weft::status::RegionTraffic::default())];
         for by_reason in [
             &mut metrics.flushes,
             &mut metrics.drops,

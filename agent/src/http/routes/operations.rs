@@ -10,7 +10,8 @@ use axum::extract::{Query, State};
 use axum::{Extension, Json};
 use serde::Deserialize;
 use tokio::sync::SemaphorePermit;
-use weft::{ConsistencyToken, OperationError, Wait};
+use weft::ConsistencyToken;
+use weft::region::{OperationError, Wait};
 
 use super::regions::{check_targets, regions};
 use crate::http::body::JsonBody;

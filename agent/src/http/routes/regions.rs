@@ -9,7 +9,8 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use serde::Deserialize;
 use tokio::time::timeout;
-use weft::{Regions, Scope};
+use weft::invalidation::Scope;
+use weft::region::Regions;
 
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;

@@ -15,8 +15,9 @@ use axum::{Extension, Json};
 use serde::Deserialize;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
+use weft::replicated::{ReplicatedError, ReplicatedWrite};
 use weft::text::excerpt;
-use weft::{ConsistencyToken, PublishError, Replicated, ReplicatedError, ReplicatedWrite};
+use weft::{ConsistencyToken, PublishError, Replicated};
 
 use crate::http::body::WriteBody;
 use crate::http::causal::{Siblings, check_causal, parse_after};
@@ -274,7 +275,7 @@ pub(super) async fn dump(
 struct Dump {
     /// Protects the connection from eviction until the dump ends.
     _authenticated: Arc<AuthenticatedRequest>,
-    pages: weft::Pages<Vec<u8>>,
+    pages: weft::replicated::Pages<Vec<u8>>,
     replica: Replicated<Vec<u8>>,
     conflicts: Conflicts,
 }

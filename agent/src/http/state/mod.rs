@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use weft::inspect::{Annotation, RoleSummary};
-use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
+use weft::region::{GatewayStatus, Regions};
+use weft::replicated::ReplicatedError;
+use weft::{Gateway, Mesh};
 
 pub(super) use self::audits::{Audit, Audits};
 pub(crate) use self::control::{Control, ReloadError};

@@ -10,8 +10,10 @@ use futures_util::stream::{self, StreamExt as _};
 use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
 use tracing::{error, info};
-use weft::status::code;
-use weft::{Codec, CodecError, Finding, Mesh, Raw, Replicated, ReplicatedError, Severity};
+use weft::codec::CodecError;
+use weft::replicated::ReplicatedError;
+use weft::status::{Finding, Severity, code};
+use weft::{Codec, Mesh, Raw, Replicated};
 
 use super::reopening::Reopening;
 use super::snapshots::{SAVE_INTERVAL, SnapshotFile};

@@ -1,7 +1,8 @@
 //! JSON type of a connection to a broker, which several responses contain.
 
 use serde::{Deserialize, Serialize};
-use weft::{BrokerStatus, Mesh};
+use weft::Mesh;
+use weft::status::BrokerStatus;
 
 /// The state of a peer's or gateway's connection to its broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use weft::Finding;
 use weft::inspect::PeerLink;
+use weft::status::Finding;
 
 use super::broker::Broker;
 use super::fleet::Report;

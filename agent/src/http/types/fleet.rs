@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
+use weft::Health;
 use weft::inspect::{InspectError, RoleSummary};
-use weft::{Finding, Health};
+use weft::status::Finding;
 
 use super::broker::Broker;
 

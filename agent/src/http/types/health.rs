@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use weft::{Finding, Health};
+use weft::Health;
+use weft::status::Finding;
 
 /// The response to `GET /health`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,8 +44,8 @@ pub(crate) struct Gate {
     pub(crate) reason: Option<String>,
 }
 
-impl From<weft::Gate> for Gate {
-    fn from(gate: weft::Gate) -> Self {
+impl From<weft::mesh::Gate> for Gate {
+    fn from(gate: weft::mesh::Gate) -> Self {
         Self { name: gate.name.to_owned(), open: gate.open, reason: gate.reason }
     }
 }

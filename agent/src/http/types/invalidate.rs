@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use weft::{Ack, Acks, Missing, Priority};
+use weft::Priority;
+use weft::invalidation::{Ack, Acks, Missing};
 
 use super::regions::{OperationResponse, WaitRequest};
 use super::schema::SCHEMA;

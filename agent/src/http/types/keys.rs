@@ -1,7 +1,8 @@
 //! JSON types of the `/v1/keys` routes.
 
 use serde::{Deserialize, Serialize};
-use weft::{Status, Suite};
+use weft::mesh::Suite;
+use weft::status::Status;
 
 use super::schema::SCHEMA;
 

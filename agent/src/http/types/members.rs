@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use weft::{Member, MemberState};
+use weft::status::{Member, MemberState};
 
 use super::broker::Broker;
 use super::schema::SCHEMA;

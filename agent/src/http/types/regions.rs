@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use weft::{KnownRegion, Operation, Progress, RegionTraffic, Stage};
+use weft::Stage;
+use weft::region::{KnownRegion, Operation, Progress};
+use weft::status::RegionTraffic;
 
 use super::schema::SCHEMA;
 
@@ -82,7 +84,7 @@ pub(crate) struct WhyResponse {
     pub(crate) regions: Vec<RegionRow>,
 }
 
-/// The condition to wait for in other regions. See [`weft::Wait`].
+/// The condition to wait for in other regions. See [`weft::region::Wait`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -136,7 +138,7 @@ impl OperationResponse {
     }
 }
 
-/// The response to `GET /v1/operations`. See [`weft::OperationStats`].
+/// The response to `GET /v1/operations`. See [`weft::status::OperationStats`].
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct OperationsDocument {

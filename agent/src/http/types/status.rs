@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use weft::{
-    Finding, Flushes, HorizonStatus, MulticastStatus, RegionStatus, RegionTraffic, Status,
-    StreamState,
+use weft::region::RegionStatus;
+use weft::status::{
+    Finding, Flushes, HorizonStatus, MulticastStatus, RegionTraffic, Status, StreamState,
 };
 
 use super::broker::Broker;

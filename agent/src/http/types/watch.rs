@@ -1,7 +1,8 @@
 //! JSON event types of `GET /v1/watch`. The compatibility rules of `types` apply.
 
 use serde::{Deserialize, Serialize};
-use weft::{Applied, FlushCause, Flushed, FlushedNamespace, WatchEvent};
+use weft::watch::{Applied, Flushed, FlushedNamespace};
+use weft::{FlushCause, WatchEvent};
 
 /// A line of `GET /v1/watch`.
 #[derive(Debug, Serialize, Deserialize)]

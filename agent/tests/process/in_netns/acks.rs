@@ -7,7 +7,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use pollster::block_on;
-use weft::{AckError, Acks, Mesh};
+use weft::Mesh;
+use weft::invalidation::{AckError, Acks};
 use weft_test_support::wait_until;
 
 use super::measurement::{alive, mesh_on};

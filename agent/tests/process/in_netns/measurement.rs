@@ -7,7 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use weft::{BatchWatch, Key, MemberState, Mesh, WatchBatch, monotonic_nanos};
+use weft::mesh::monotonic_nanos;
+use weft::status::MemberState;
+use weft::watch::{BatchWatch, WatchBatch};
+use weft::{Key, Mesh};
 use weft_test_support::wait_until;
 
 use super::{PORT, start_on};

@@ -10,7 +10,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft::monotonic_nanos;
+use weft::mesh::monotonic_nanos;
 
 use super::measurement::{Load, Meshes, alive, env_number};
 use crate::netns::{Direction, Net};

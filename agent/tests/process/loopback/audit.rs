@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use weft::cache::Digest;
 use weft::inspect::{AuditOptions, AuditReport};
-use weft::{Cache, Digest, Gateway, Key, Load, Mesh, MeshBuilder};
+use weft::{Cache, Gateway, Key, Load, Mesh, MeshBuilder};
 use weft_test_support::wait_until;
 
 use super::{eventually, peer, start, start_cluster, wait_for_status};

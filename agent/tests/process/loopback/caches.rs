@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use weft::{EntryOptions, Mesh, Traffic, WatchFilter};
+use weft::status::Traffic;
+use weft::{EntryOptions, Mesh, WatchFilter};
 use weft_test_support::ports;
 
 use super::{eventually, peer, start, wait_for_status};

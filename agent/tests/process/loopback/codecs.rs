@@ -8,7 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use pollster::block_on;
-use weft::{Cache, Codec, CodecError, Mesh, Raw, Replicated, Versioned};
+use weft::codec::CodecError;
+use weft::{Cache, Codec, Mesh, Raw, Replicated, Versioned};
 use weft_test_support::wait_until;
 
 use super::{peer, start_cluster};

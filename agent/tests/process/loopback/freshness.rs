@@ -4,7 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use weft::{Behind, ConsistencyToken, Mesh};
+use weft::invalidation::Behind;
+use weft::{ConsistencyToken, Mesh};
 use weft_test_support::wait_until;
 
 use super::{eventually, peer, start, start_cluster};

@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
-use weft::{Cache, Reservation, Written};
+use weft::Cache;
+use weft::cache::{Reservation, Written};
 
 use super::{eventually, peer, start_cluster};
 

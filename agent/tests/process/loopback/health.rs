@@ -5,7 +5,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use weft::{FailureDetector, Health, HealthRules, Stage};
+use weft::mesh::FailureDetector;
+use weft::{Health, HealthRules, Stage};
 use weft_test_support::wait_until;
 
 use super::{peer, start};

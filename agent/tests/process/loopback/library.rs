@@ -2,7 +2,9 @@
 
 use std::net::{SocketAddr, UdpSocket};
 
-use weft::{BindError, Cache, Mesh, Multicast, PublishError, Raw, StartError, Versioned, Written};
+use weft::cache::Written;
+use weft::mesh::{BindError, Multicast};
+use weft::{Cache, Mesh, PublishError, Raw, StartError, Versioned};
 
 use super::{
     eventually, peer, start, start_cluster, wait_for_applied, wait_for_membership, wait_for_status,

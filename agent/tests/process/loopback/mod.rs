@@ -63,7 +63,8 @@ mod watchdog;
 mod watching;
 mod write_ordering;
 
-use weft::{Mesh, MeshBuilder, Status};
+use weft::status::Status;
+use weft::{Mesh, MeshBuilder};
 use weft_test_support::wait_until_async;
 
 use crate::support::TIMEOUT;

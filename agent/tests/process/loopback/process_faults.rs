@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use pollster::block_on;
-use weft::{Cache, Mesh, PublishError, Raw, ReplicatedError, Written};
+use weft::cache::Written;
+use weft::replicated::ReplicatedError;
+use weft::{Cache, Mesh, PublishError, Raw};
 use weft_test_support::wait_until;
 
 use super::freshness::{RESPONSE_PREFIX, Reader, SEED_VAR, has_stopped};

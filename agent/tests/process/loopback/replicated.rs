@@ -2,7 +2,9 @@
 
 use std::process::Command;
 
-use weft::{Json, Mesh, Postcard, Raw, ReplicatedError};
+use weft::codec::Postcard;
+use weft::replicated::ReplicatedError;
+use weft::{Json, Mesh, Raw};
 use weft_test_support::wait_until;
 
 use super::{eventually, peer, start, start_cluster};

@@ -5,7 +5,8 @@ use std::io::ErrorKind::AlreadyExists;
 use std::path::Path;
 
 use serde_json::json;
-use weft::{Json, Mesh, Raw, RestoreError};
+use weft::cache::RestoreError;
+use weft::{Json, Mesh, Raw};
 use weft_test_support::wait_until;
 
 use super::{peer, start, wait_for_membership};

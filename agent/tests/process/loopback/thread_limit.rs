@@ -10,7 +10,9 @@ use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use pollster::block_on;
-use weft::{Cache, Mesh, WatchBatch, Written};
+use weft::cache::Written;
+use weft::watch::WatchBatch;
+use weft::{Cache, Mesh};
 use weft_test_support::wait_until;
 
 use super::freshness::SEED_VAR;

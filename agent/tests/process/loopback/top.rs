@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use vt100::{Color, Screen};
-use weft::{Finding, Severity};
+use weft::status::{Finding, Severity};
 use weft_test_support::ports;
 
 use super::client_errors::{EXIT_AGENT, assert_exit, run_client, text};

@@ -6,7 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use weft::{EntryOptions, Mesh, Raw, Versioned, Written};
+use weft::cache::Written;
+use weft::{EntryOptions, Mesh, Raw, Versioned};
 use weft_test_support::wait_until;
 
 use super::{peer, start};

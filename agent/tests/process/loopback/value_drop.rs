@@ -9,7 +9,9 @@ use std::thread;
 use std::time::Duration;
 
 use pollster::block_on;
-use weft::{AckError, Cache, EntryOptions, Mesh, PublishError, Write, Written};
+use weft::cache::Written;
+use weft::invalidation::AckError;
+use weft::{Cache, EntryOptions, Mesh, PublishError, Write};
 
 use super::{eventually, peer, start, start_cluster, wait_for_status};
 use crate::support::TIMEOUT;

@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Wake, Waker};
 
 use tokio::time::timeout;
-use weft::{WatchBatch, WatchFilter};
+use weft::WatchFilter;
+use weft::watch::WatchBatch;
 
 use super::{eventually, peer, start, start_cluster};
 use crate::support::TIMEOUT;

@@ -2,7 +2,8 @@
 
 use std::time::Instant;
 
-use weft::{Cache, EntryOptions, Mesh, Policy, Raw, RestoreError};
+use weft::cache::RestoreError;
+use weft::{Cache, EntryOptions, Mesh, Policy, Raw};
 use weft_test_support::wait_until;
 
 use super::{peer, start, start_cluster};

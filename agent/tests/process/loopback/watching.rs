@@ -5,7 +5,8 @@ use std::os::unix::net::UnixStream;
 
 use serde_json::Value;
 use tokio::task::JoinSet;
-use weft::{PublishError, RecordKind, Watch, WatchBatch, WatchEvent, WatchFilter};
+use weft::watch::{RecordKind, WatchBatch};
+use weft::{PublishError, Watch, WatchEvent, WatchFilter};
 use weft_proto::limits::KEY_BYTES_MAX;
 
 use super::{peer, start, start_cluster};

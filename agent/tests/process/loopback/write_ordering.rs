@@ -6,7 +6,8 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use weft::{Cache, Mesh, PublishError, Written};
+use weft::cache::Written;
+use weft::{Cache, Mesh, PublishError};
 
 use super::{peer, start_cluster, wait_for_applied};
 use crate::support::TIMEOUT;

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use weft::{Applied, Cache, EntryOptions, Mesh, WatchEvent, WatchFilter};
+use weft::watch::Applied;
+use weft::{Cache, EntryOptions, Mesh, WatchEvent, WatchFilter};
 use weft_test_support::wait_until;
 
 use super::block_on;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weft::{Applied, Cursor, RecordKind};
+use weft::Cursor;
+use weft::watch::{Applied, RecordKind};
 
 pub(super) const PREFIX: &str = "p:";
 

@@ -280,7 +280,7 @@ impl Cluster {
 
     pub(super) fn critical_finding(&self) -> Option<String> {
         let mut findings = self.agents.values().flat_map(|agent| agent.engine.lasting_refusals());
-        findings.find(|it| it.severity == weft::Severity::Critical).map(ToString::to_string)
+        findings.find(|it| it.severity == weft::status::Severity::Critical).map(ToString::to_string)
     }
 
     /// Returns whether an agent has a finding with this code.

@@ -266,7 +266,7 @@ fn watchers_see_the_keys_of_collections_and_no_internal_entry() {
         cluster.sim.block_on(origin.invalidate_tag("redis0", "end")).unwrap();
         let mut keys = Vec::new();
         while let Some(weft::WatchEvent::Applied(record)) = cluster.sim.block_on(watch.next())
-            && record.kind != weft::RecordKind::Tag
+            && record.kind != weft::watch::RecordKind::Tag
         {
             keys.extend(record.key);
         }

@@ -38,8 +38,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::timeout;
 use weft::inspect::{RoleSummary, Summary};
-use weft::status::{code, sources};
-use weft::{Finding, Mesh, MeshBuilder, Severity};
+use weft::status::{Finding, Severity, code, sources};
+use weft::{Mesh, MeshBuilder};
 
 use self::client::Address;
 use self::feed::Sender;
@@ -52,13 +52,6 @@ use super::feed::{Control as _, Fault, FaultKind, Feed as _, Listener as _, Mess
 use super::publish::{Activity, Publisher, Report};
 use super::session::{COMMAND_TIMEOUT, SUBSCRIPTION_WAITS};
 use super::{ChannelName, random_id, run};
-
-/// Removes the triggers of every configuration, but blocks their tables while it waits for one.
-#[deprecated(since = "0.1.3", note = "use `drop_script`")]
-pub const DROP_SCRIPT: &str = "\
--- Removes all of Weft's triggers from this database, with their functions.
-DROP SCHEMA IF EXISTS weft_source CASCADE;
-";
 
 /// How long [`Source::check`] lets a new slot wait for open transactions.
 const CHECK_WAIT_MAX: Duration = Duration::from_secs(10);

@@ -1,8 +1,8 @@
 //! The `weft_strong_*` metrics of this peer's client and voter.
 
+use weft::status::{Family, MetricKind};
 use weft::strong::limits::STATE_BYTES_MAX;
 use weft::strong::{Metrics, Role, VoterMetrics};
-use weft::{Family, MetricKind};
 
 /// Returns the client's families, and the voter's if this peer has one.
 pub(in crate::http) fn families(metrics: &Metrics) -> Vec<Family> {

@@ -5,7 +5,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, SystemTime};
 
-use weft::{Mesh, WatchFilter, Written};
+use weft::cache::Written;
+use weft::{Mesh, WatchFilter};
 use weft_test_support::wait_until;
 
 use super::{TIMEOUT, of_namespace, scrape, serve};

@@ -5,7 +5,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
-use weft::{Gateway, Mesh, RecordKind, Stage, WatchEvent, WatchFilter};
+use weft::watch::RecordKind;
+use weft::{Gateway, Mesh, Stage, WatchEvent, WatchFilter};
 use weft_test_support::wait_until;
 
 use self::setup::*;

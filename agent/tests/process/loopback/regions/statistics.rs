@@ -4,7 +4,8 @@ use std::io::{Read as _, Write as _};
 use std::time::SystemTime;
 
 use futures_util::FutureExt as _;
-use weft::{OperationError, Raw, Versioned};
+use weft::region::OperationError;
+use weft::{Raw, Versioned};
 use weft_agent::admin::AdminInterface;
 
 use super::*;

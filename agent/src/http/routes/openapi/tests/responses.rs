@@ -7,8 +7,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use serde_json::json;
 use tokio::runtime::Runtime;
+use weft::status::Finding;
 use weft::strong::raw::Request;
-use weft::{Finding, Gateway, Key, Mesh, MeshBuilder, Stage};
+use weft::{Gateway, Key, Mesh, MeshBuilder, Stage};
 
 use super::client::{Client, TIMEOUT, TOKEN, Validator};
 use super::document::{access, document};

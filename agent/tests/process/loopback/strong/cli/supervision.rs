@@ -238,7 +238,8 @@ fn command_dies_before_the_next_starts_when_its_agent_or_the_majority_fails() {
 fn daemon_is_found_from_a_pid_namespace_without_its_own_proc() {
     let dir = tempfile::tempdir().unwrap();
     let token = dir.path().join("token");
-    weft::replace_file(&token, |file| std::io::Write::write_all(file, &[b'7'; 32])).unwrap();
+    weft::atomic_file::replace(&token, |file| std::io::Write::write_all(file, &[b'7'; 32]))
+        .unwrap();
     let spec = super::voter("a", "a", dir.path()).with("--http-token-file", token.display());
     let agent = Agent::start(spec);
     let mut unshare = command("unshare", agent.http());

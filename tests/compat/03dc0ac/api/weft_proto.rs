@@ -1,4 +1,0 @@
-//! Items of `weft_proto` at `03dc0ac`. Generated; do not edit.
-
-use super::*;
-

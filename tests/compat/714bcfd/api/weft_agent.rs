@@ -1,4 +1,0 @@
-//! Items of `weft_agent` at `714bcfd`. Generated; do not edit.
-
-use super::*;
-
