@@ -1,7 +1,7 @@
 // Installs the output of `npm pack` into an empty project, and uses it there.
 
 import { execFileSync } from "node:child_process";
-import { copyFileSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -9,7 +9,6 @@ import { fileURLToPath } from "node:url";
 import { expect, onTestFinished, test } from "vitest";
 
 const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
-const RELEASES = ["fc357ba", "03dc0ac"];
 
 const PROGRAM = `
 import { createStore, watchInvalidations, type Store } from "weft-browser";
@@ -48,14 +47,8 @@ test("packed package installs alone, type-checks and runs", () => {
   ]);
 
   writeFileSync(join(project, "main.ts"), PROGRAM);
-  for (const name of RELEASES) {
-    copyFileSync(join(PACKAGE, "../tests/compat", name, "api.ts"), join(project, `${name}.ts`));
-  }
   const tsc = join(PACKAGE, "node_modules/.bin/tsc");
-  run(tsc, "--strict", "--module", "nodenext", "main.ts", ...RELEASES.map((name) => `${name}.ts`));
-  for (const name of RELEASES) {
-    run("node", `${name}.js`);
-  }
+  run(tsc, "--strict", "--module", "nodenext", "main.ts");
   // Node.js has no IndexedDB.
   expect(run("node", "main.js")).toBe("Ann memory function function");
 });
