@@ -13,23 +13,16 @@ const PROBE_INTERVAL_MS = 5_000;
 export const STREAM_LOCK = "events:";
 
 /**
- * A leader's answer is the time of its claim, and a random text that breaks ties. Release 03dc0ac3
- * omits `isCurrent`.
+ * A leader's answer is the time of its claim, and a random text that breaks ties. A tab of 0.1.3
+ * takes the lock from a leader that omits `isCurrent`.
  */
-type Message = "probe" | "resigned" | [claimedAt: number, id: string, isCurrent?: true];
+type Message = "probe" | "resigned" | [claimedAt: number, id: string, isCurrent: true];
 
-/**
- * Calls `lead` whenever this tab becomes the leader, with a signal that ends its turn.
- *
- * `work` decides between this tab and one of release 03dc0ac3. If it returns `true`, this tab takes
- * over at once. If it returns the ID of a task, it takes over when that has waited from one probe
- * to the next. If it returns nothing, it gives way to other tabs.
- */
+/** Calls `lead` whenever this tab becomes the leader, with a signal that ends its turn. */
 export function inOneTab(
   name: string,
   signal: AbortSignal,
   lead: (turn: AbortSignal) => void,
-  work?: () => true | string | undefined,
 ): void {
   whileActive(signal, async (active) => {
     const id = newId();
@@ -38,32 +31,20 @@ export function inOneTab(
     let isLeading = false;
     let isAnswered = true;
     let claimedAt = 0;
-    /** The work at the last two probes. */
-    let waiting: unknown[] = [];
 
     // This listener runs before the one that closes the channel.
     active.addEventListener("abort", () => isLeading && post("resigned"));
     const post = openChannel<Message>("leader:" + name, active, (message) => {
       if (message === "probe") {
         announce();
-        if (isLeading && work && !work()) {
-          // A new request for the lock waits behind those of the other tabs.
-          (locks ? claim : stepDown)();
-          post("resigned");
-        }
       } else if (message === "resigned") {
         if (!locks && !isLeading) {
           claim();
         }
       } else {
         isAnswered = true;
-        const [otherAt, other, isCurrent] = message;
-        if (!isCurrent && work?.() && (work() === true || work() === waiting[0])) {
-          if (!(locks && isLeading)) {
-            claimedAt = Math.max(claimedAt, otherAt);
-            claim(true);
-          }
-        } else if (!locks && (otherAt === claimedAt ? other > id : otherAt > claimedAt)) {
+        const [otherAt, other] = message;
+        if (!locks && (otherAt === claimedAt ? other > id : otherAt > claimedAt)) {
           claimedAt = otherAt;
           stepDown();
         }
@@ -109,7 +90,6 @@ export function inOneTab(
         claim(true);
       }
       isAnswered = isLeading;
-      waiting = [waiting[1], work?.()];
       post("probe");
       await sleep(PROBE_INTERVAL_MS, active);
     }

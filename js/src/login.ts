@@ -82,6 +82,14 @@ export function recordLogin(name: string, session: string | undefined): Recordin
   return { login, finish: () => undefined, written: put() };
 }
 
+/** Removes both copies of a record. */
+export function removeRecord(name: string): void {
+  void tryCaches(() => caches.delete(name));
+  if (hasLocalStorage()) {
+    localStorage.removeItem(name);
+  }
+}
+
 /** Returns the last time at which `record` shows that `session` was not the current one. */
 export function lastEnd(session: string | undefined, record?: LoginRecord): number | undefined {
   return record?.session === session ? record?.after : record?.since;

@@ -23,7 +23,13 @@ import {
   recordLogin,
   recordedLogin,
 } from "./login.js";
-import { UNCONFIRMED, isDoubtful, noteUpgrade, oldTabUntil } from "./restore.js";
+import {
+  UNCONFIRMED,
+  hasMigrationRecord,
+  isDoubtful,
+  recordMigration,
+  removeMigrationRecord,
+} from "./restore.js";
 import { type Login, type State, beginConnecting, emptyState, nextState } from "./state.js";
 import type { Write } from "./types.js";
 import { backOff, webLocks } from "./util.js";
@@ -73,13 +79,17 @@ export async function claimSession<V>(
   let isRefused: boolean | undefined;
   /** Set if the database has missed the end of its session, even if that user has returned. */
   let hasEnded: boolean | undefined;
-  /** The names of the held locks, if the origin has Web Locks. */
-  let held: (string | undefined)[] | undefined;
+  /** Whether a tab is reading the stream, if the origin has Web Locks. */
+  let hasStream: boolean | undefined;
+  let recordingMigration: Promise<void> | undefined;
   const isNew = login && !rejoin;
-  const [cached, trustedSince] = await Promise.all([
-    cachedLogin(name),
-    isNew ? 0 : oldTabUntil(name),
-  ]);
+  const [cached, wasMigrated] = await Promise.all([cachedLogin(name), hasMigrationRecord(name)]);
+  if (wasMigrated && !login) {
+    return refusal;
+  }
+  if (wasMigrated && isNew) {
+    removeMigrationRecord(name);
+  }
   /** Stored data from before this time belongs to a session that has ended. */
   const endedAt = (): number =>
     Math.max(recordedLogin(name)?.after ?? 0, lastEnd(stored?.session, cached) ?? 0);
@@ -111,14 +121,11 @@ export async function claimSession<V>(
     const hasEntries = isFull && (await result<number>(tables[0].count())) > 1;
     const owner = winner();
     hasEnded = !!stored?.since && stored.since < endedAt();
-    const hasLeader = held?.includes(name);
-    const hasStream = held?.includes(STREAM_LOCK + name);
-    if (stored && !stored.queueSeq) {
-      noteUpgrade(name, hasLeader);
+    const isFormat1 = stored && !stored.queueSeq;
+    if (isFormat1 && !wasMigrated) {
+      recordingMigration ??= recordMigration(name);
     }
-    // An open tab would have heard of a login in a tab of format 1.
-    const since = hasLeader || hasStream ? 0 : trustedSince;
-    if ((isRefused ??= !login && isDoubtful(owner, stored, cached, !!writes[0], since))) {
+    if ((isRefused ??= !login && (isFormat1 || isDoubtful(owner, stored, cached, !!writes[0])))) {
       throw new Error(UNCONFIRMED);
     }
     // A tab whose session has ended must not impose its schema on the next one.
@@ -161,9 +168,11 @@ export async function claimSession<V>(
   for (let retries = 0; ; isFull = true) {
     try {
       await (isFull && flush());
-      held = (await webLocks()?.query())?.held?.map((lock) => lock.name);
+      const locks = await webLocks()?.query();
+      hasStream = locks?.held?.some((lock) => lock.name === STREAM_LOCK + name);
       database = await openDatabase(name);
-      const claimed = await transact(database, "strict", claim);
+      // A record that was still being written would outlast the next login.
+      const claimed = await transact(database, "strict", claim).finally(() => recordingMigration);
       // Throws if another tab has begun a rebuild, and so may need the backup.
       database.transaction(TABLES);
       clearBackup(name);

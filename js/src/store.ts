@@ -6,7 +6,6 @@ import { type Failure, type Failures, createFailures } from "./failures.js";
 import { STREAM_LOCK, inOneTab } from "./leader.js";
 import { type Refresh, createLoads } from "./loads.js";
 import { isSuperseded, recordLogin } from "./login.js";
-import { recordOldTab } from "./restore.js";
 import { claimSession } from "./session.js";
 import { CONNECT_WAIT_MS, type Login, type State, type StateRow } from "./state.js";
 import { isOutdated, lastWrite, stamp } from "./state.js";
@@ -22,9 +21,9 @@ const QUEUE_CHECK_MS = 15_000;
 
 /**
  * A message to the other tabs: a new state and the key whose entry it replaced, or only the new
- * session, which also concerns tabs without storage. Tabs of format 1 omit `isCurrent`.
+ * session, which also concerns tabs without storage. A tab of 0.1.3 requires `isCurrent`.
  */
-type Message = [row: StateRow | undefined, keyOrSession: string | undefined, isCurrent?: true];
+type Message = [row: StateRow | undefined, keyOrSession: string | undefined, isCurrent: true];
 
 /** Creates a store. Call `init` or `restoreSession` before using it. */
 export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
@@ -153,15 +152,8 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
         follow(own, events, { ...options, signal }).catch(ignore);
       });
     }
-    // Release 03dc0ac3 runs both tasks under the queue's lock, and holds it even if it can run
-    // neither. A current tab therefore takes that lock whenever it can do the work at hand.
-    const work = (): true | string | undefined => !!events || own.state.writes[0]?.id;
     if (options.send) {
-      elect(name, period, (signal) => void sendWrites(own, signal).catch(ignore), work);
-    } else if (events && !own.state.writes[0]) {
-      const idle = childOf(period);
-      idle.signal.onabort = observe(() => own.state.writes[0] && idle.abort());
-      elect(name, idle.signal, ignore, work);
+      elect(name, period, (signal) => void sendWrites(own, signal).catch(ignore));
     }
   }
 
@@ -219,17 +211,10 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       onMove: (period) => lead(own, period),
       onDiscard: discard,
     }));
-    const post = openChannel<Message>(name, own.lifetime, ([row, keyOrSession, isCurrent]) => {
-      if (!row && !isCurrent) {
-        recordOldTab(name);
-      }
-      if (row && isCurrent) {
+    const post = openChannel<Message>(name, own.lifetime, ([row, keyOrSession]) => {
+      if (row) {
         own.receive(row, keyOrSession);
-      } else if (!row && keyOrSession !== session) {
-        if (!isCurrent) {
-          // The sender cannot open this format, and so has stored nothing.
-          recordLogin(name, keyOrSession).finish(false);
-        }
+      } else if (keyOrSession !== session) {
         own.end();
       }
     });

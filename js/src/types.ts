@@ -158,7 +158,7 @@ export interface Store<V> {
    * - if `localStorage` or Cache Storage cannot be read, or their records of the login disagree;
    * - if a private window of WebKit has dropped such a record;
    * - if the database was deleted, but the record remains;
-   * - after some upgrades, which `docs/reference/releases.md` describes.
+   * - once after the store has migrated a database from before version 0.1.1.
    */
   restoreSession(): Promise<string | undefined>;
   /**

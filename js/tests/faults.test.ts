@@ -5,7 +5,7 @@ import { afterAll, beforeAll, expect, test } from "vitest";
 
 import { launch } from "./support/browsers.js";
 import { snippet } from "./support/guide.js";
-import { Site, breakStorage, keepLoginRecord, seenIn, statusOf } from "./support/site.js";
+import { RELEASE, Site, breakStorage, keepLoginRecord, seenIn, statusOf } from "./support/site.js";
 
 let browser: Browser;
 beforeAll(async () => void (browser = await launch()));
@@ -227,7 +227,7 @@ test("database of fc357ba is upgraded under an open tab, and keeps its writes", 
     await Promise.all(["one", "two"].map((value) => store.mutate("note", value)));
   });
   const page = await site.open();
-  expect(await page.evaluate(() => store.restoreSession())).toBe("ann");
+  await page.evaluate(() => store.init("ann"));
   expect(await page.evaluate(() => store.get("k"))).toMatchObject({ value: "cached" });
   await statusOf(old).toMatchObject({ storage: "memory", live: true });
   await expect(old.evaluate(() => store.mutate("note", "late"))).rejects.toThrow("cannot store");
@@ -238,11 +238,10 @@ test("database of fc357ba is upgraded under an open tab, and keeps its writes", 
   expect([...new Set(site.received)]).toEqual(["one", "two", "three"]);
 });
 
-test("change of session passes between a tab of fc357ba and a current one", async () => {
+test("change of session passes between a tab of the release and a current one", async () => {
   const site = await Site.start(browser);
-  const [old, page] = [await site.tab("fc357ba"), await site.tab()];
+  const [old, page] = [await site.tab(RELEASE), await site.tab()];
   await old.evaluate(() => store.init("bob"));
-  // The restore is refused until the old tab's lock shows that it is still open.
   await statusOf(old).toMatchObject({ session: "bob", live: true });
   await statusOf(page).toMatchObject({ session: undefined });
   expect(await page.evaluate(() => store.restoreSession())).toBe("bob");

@@ -4,9 +4,7 @@ import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 
 import { launch } from "./support/browsers.js";
-import { Site, statusOf } from "./support/site.js";
-
-const RELEASE = "03dc0ac3";
+import { RELEASE, Site, seenIn, statusOf } from "./support/site.js";
 
 let browser: Browser;
 beforeAll(async () => void (browser = await launch()));
@@ -46,7 +44,7 @@ describe.each([true, false])("with Web Locks: %s", (hasLocks) => {
     expect(site.received).toContain("mine");
   });
 
-  test("old tab that only reads the stream takes turns with one that only sends", async () => {
+  test("old tab that only reads the stream works beside one that only sends", async () => {
     const site = await Site.start(browser);
     site.verdict = { status: "saved", value: "saved" };
     const old = await tabWithout(site, "send", RELEASE);
@@ -58,46 +56,32 @@ describe.each([true, false])("with Web Locks: %s", (hasLocks) => {
     expect(site.received).toEqual(["once"]);
   });
 
-  test("tab without events does not interrupt an old tab that is sending", async () => {
+  test.each([
+    [RELEASE, ""],
+    ["", RELEASE],
+  ])("two releases share one stream and one queue (%j, then %j)", async (first, second) => {
     const site = await Site.start(browser);
-    const page = await tabWithout(site, "events", "");
-    const old = await site.open({ commit: RELEASE });
-    if (!hasLocks) {
-      await old.evaluate("delete Navigator.prototype.locks");
-    }
-    // The old tab has a write in flight at every probe, and finishes it after its answer.
-    await old.evaluate(() => {
-      const channel = new BroadcastChannel("leader:weft:notes");
-      const send: typeof options.send = async ({ value }) => {
-        await new Promise(
-          (done) => (channel.onmessage = ({ data }) => data === "probe" || done(0)),
-        );
-        seen.push(value);
-        return { status: "saved", value };
-      };
-      store = weft.createStore({ ...options, send });
-      return store.init("ann");
-    });
-    await statusOf(old).toMatchObject({ live: true });
+    const tabs = [await tabWithout(site, "", first), await tabWithout(site, "", second)];
     site.verdict = { status: "saved", value: "saved" };
-    await page.evaluate(() => Promise.all([1, 2].map((value) => store.mutate("k", value))));
-    await statusOf(page).toMatchObject({ pendingWrites: 0 });
-    expect([await old.evaluate(() => seen), site.received]).toEqual([[1, 2], []]);
-  });
-
-  test.each(["", "send"])("two releases share one stream (omitted option: %j)", async (option) => {
-    const site = await Site.start(browser);
-    const old = await tabWithout(site, option, RELEASE);
-    await statusOf(old).toMatchObject({ live: true });
-    const [first] = site.streams;
-    await tabWithout(site, option, "");
-    await expect.poll(() => [site.streams.size, site.streams.has(first!)]).toEqual([1, false]);
-    await statusOf(old).toMatchObject({ live: true });
-    if (!option) {
-      site.verdict = { status: "saved", value: "saved" };
-      await old.evaluate(() => store.mutate("k", "once"));
-      await statusOf(old).toMatchObject({ pendingWrites: 0 });
-      expect(site.received).toEqual(["once"]);
+    for (const [index, tab] of tabs.entries()) {
+      await tab.evaluate((value) => store.mutate("k", value), index);
+      await expect
+        .poll(() => (site.ping(), tab.evaluate(() => store.status)))
+        .toMatchObject({ pendingWrites: 0, live: true });
     }
+    await expect.poll(() => site.streams.size).toBe(1);
+    expect(site.received).toEqual(["0", "1"]);
   });
+});
+
+test("tab of the release takes no lock from a current tab, and accepts its state", async () => {
+  const site = await Site.start(browser);
+  const page = await site.tab();
+  const holders = () => page.evaluate(async () => (await navigator.locks.query()).held);
+  const before = await holders();
+  const old = await site.tab(RELEASE);
+  await old.evaluate(() => store.subscribe("k", () => seen.push("changed")));
+  await page.evaluate(() => store.set("k", "new"));
+  await seenIn(old).toContain("changed");
+  expect(await holders()).toEqual(before);
 });

@@ -1,11 +1,11 @@
-// Logins that a worker or a tab of an old release makes or misses, in all three browsers.
+// Logins that a worker, a failing database or a migration can miss, in all three browsers.
 
 import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, expect, test } from "vitest";
 
 import { LOGIN } from "./fixtures/database-2.js";
 import { launch } from "./support/browsers.js";
-import { Site, breakStorage, keepLoginRecord, seenIn, statusOf } from "./support/site.js";
+import { RELEASE, Site, breakStorage, keepLoginRecord, seenIn, statusOf } from "./support/site.js";
 
 let browser: Browser;
 beforeAll(async () => void (browser = await launch()));
@@ -183,57 +183,47 @@ test("login record of format 1 is read from Cache Storage", async () => {
   expect(await page.evaluate(RESTORE)).toEqual(["bob"]);
 });
 
-test.each(CHANGES)("ann is not restored after %s in a lone tab of fc357ba", async (change) => {
+test.each([
+  ...CHANGES.map((change) => [change, ""]),
+  ...CHANGES.map((change) => [change, RELEASE]),
+])("ann is not restored after %s that a migration (by %j) has hidden", async (change, commit) => {
   const site = await Site.start(browser);
-  const [old, page] = [await tabWithData(site, "fc357ba"), await site.tab()];
+  const [old, page] = [await tabWithData(site, "fc357ba"), await site.tab(commit)];
   await close(page);
   await old.evaluate(change);
   await old.close();
-  expect(await (await site.open()).evaluate(RESTORE)).toEqual([]);
+  const next = await site.open();
+  expect(await next.evaluate(RESTORE)).toEqual([]);
+  await next.evaluate(() => Promise.all([store.init("bob"), store.close()]));
+  expect(await next.evaluate(RESTORE)).toEqual(["bob"]);
 });
 
-test("ann is not restored after a login in a tab of fc357ba that opened later", async () => {
+test("session of format 1 is refused once, and opens whole with init", async () => {
   const site = await Site.start(browser);
-  const page = await tabWithData(site);
-  // Channels receive a message in the order of their creation, so the store's is first.
-  const channel = await page.evaluateHandle(() =>
-    Object.assign(new BroadcastChannel("weft:notes"), {
-      onmessage: ({ data }: MessageEvent<unknown[]>) => data[0] ?? seen.push(data[1]),
-    }),
-  );
-  const old = await site.tab("fc357ba");
-  await seenIn(page).toEqual(["ann"]);
-  await channel.evaluate((channel) => channel.close());
-  await close(page);
-  await old.evaluate(() => store.init("bob"));
-  expect(await page.evaluate(RESTORE)).toEqual([]);
-});
-
-test.each([
-  ["fc357ba", [expect.stringContaining("reload")]],
-  ["03dc0ac3", []],
-])("upgrade from %s warns only if its tabs cannot store a login", async (commit, warnings) => {
-  const site = await Site.start(browser);
-  await (await site.tab(commit)).evaluate(() => store.logout());
+  await close(await tabWithData(site, "fc357ba"));
   const page = await site.open();
-  await page.evaluate(async () => {
-    console.warn = (text) => seen.push(text);
-    await Promise.all([store.init("ann"), store.close(), store.restoreSession()]);
-  });
-  expect(await page.evaluate(() => seen)).toEqual(warnings);
-});
-
-test("session that a tab of fc357ba may have ended opens whole with init", async () => {
-  const site = await Site.start(browser);
-  const [, page] = [await tabWithData(site, "fc357ba"), await site.tab()];
-  await close(page);
-  expect(await page.evaluate(RESTORE)).toEqual([]);
-  await page.evaluate(() => store.init("ann"));
+  const refused = `${RESTORE}.then((restored) => store.init("ann").then(() => restored))`;
+  expect(await page.evaluate(refused)).toEqual([]);
   await statusOf(page).toMatchObject({ live: true, storageError: undefined });
+  await close(page);
   expect(await (await site.open()).evaluate(RESTORE)).toEqual(ANN);
+  await expect.poll(() => page.evaluate(() => caches.keys())).toEqual([]);
 });
 
-test("ann is not restored after a rollback to fc357ba, and bob keeps his writes", async () => {
+test("session that a worker has migrated is refused once", async () => {
+  const site = await Site.start(browser);
+  await close(await tabWithData(site, "fc357ba"));
+  const page = await site.open();
+  // A private window of WebKit keeps a cache's entries only while that cache is open somewhere.
+  await page.evaluate(`caches.open("upgrade:weft:notes").then((it) => seen.push(it))`);
+  await keepLoginRecord(site);
+  await inWorker(site, `store.init("ann").then(() => store.close())`);
+  expect(await page.evaluate(RESTORE)).toEqual([]);
+  await page.evaluate(() => Promise.all([store.init("ann"), store.close()]));
+  expect(await page.evaluate(RESTORE)).toEqual(ANN);
+});
+
+test("ann's record does not restore her over bob's database of format 1", async () => {
   const site = await Site.start(browser);
   const page = await tabWithData(site);
   await close(page);
@@ -245,7 +235,7 @@ test("ann is not restored after a rollback to fc357ba, and bob keeps his writes"
   expect(await page.evaluate(RESTORE)).toEqual(["bob", 1]);
 });
 
-test.each(["fc357ba", "03dc0ac3"])("session of a closed tab of %s is restored", async (commit) => {
+test.each(["03dc0ac3", RELEASE])("session of a closed tab of %s is restored", async (commit) => {
   const site = await Site.start(browser);
   await close(await tabWithData(site, commit));
   const page = await site.open();

@@ -18,6 +18,20 @@ async function createDatabase(version: number, fill: (database: IDBDatabase) => 
   (await result<IDBDatabase>(request)).close();
 }
 
+/** Creates the database from the fixture of a format, in which `ann` has entries and a write. */
+function createFixture(format: number): Promise<void> {
+  return createDatabase(format, (database) => {
+    const rows = database.createObjectStore("rows");
+    rows.createIndex("dropAt", "dropAt");
+    (format === 1 ? ROWS : format2.ROWS).forEach(([key, row]) => rows.put(row, key));
+    if (format === 2) {
+      const writes = database.createObjectStore("writes");
+      writes.createIndex("seq", "seq");
+      format2.WRITES.forEach((row) => writes.put(row, row.position));
+    }
+  });
+}
+
 /** Returns everything that the database contains, as text. */
 async function dump(): Promise<string> {
   if ((await indexedDB.databases()).length === 0) {
@@ -43,16 +57,7 @@ async function expectCoherentMemory(origin: Origin, store: Store<string>, cause:
 
 test.each([1, 2])("format %i opens with its entries, position and writes", async (format) => {
   const origin = new Origin();
-  await createDatabase(format, (database) => {
-    const rows = database.createObjectStore("rows");
-    rows.createIndex("dropAt", "dropAt");
-    (format === 1 ? ROWS : format2.ROWS).forEach(([key, row]) => rows.put(row, key));
-    if (format === 2) {
-      const writes = database.createObjectStore("writes");
-      writes.createIndex("seq", "seq");
-      format2.WRITES.forEach((row) => writes.put(row, row.position));
-    }
-  });
+  await createFixture(format);
   const send = vi.fn(offline.send);
   const store = await origin.tab({ schema: 3, send });
   expect(origin.stream.headers.get("Last-Event-ID")).toBe("12");
@@ -363,15 +368,60 @@ test.each([
   expect(localStorage.getItem(format2.BACKUP[0])).toBe("[]");
 });
 
-test("login a week after an upgrade under an old tab can be restored again", async () => {
+/** Loads the page anew with the fixtures' schema, and returns its status after `call`. */
+async function visit(origin: Origin, call: (store: Store<string>) => Promise<unknown>) {
+  const store = origin.store({ ...offline, schema: 3 });
+  await call(store);
+  const { status } = store;
+  await origin.close();
+  return status;
+}
+
+const restore = (store: Store<string>) => store.restoreSession();
+const signIn = (store: Store<string>) => store.init("ann");
+const REFUSED = {
+  session: undefined,
+  storageError: "cannot confirm the stored session; call init",
+};
+const RESTORED = { session: "ann", storageError: undefined, pendingWrites: 1 };
+
+test("session of format 1 is not restored until init confirms it", async () => {
   const origin = new Origin();
+  await createFixture(1);
+  expect(await visit(origin, restore)).toMatchObject(REFUSED);
+  // A reload says nothing about the user, even if the record of the migration is lost.
+  expect(await visit(origin, restore)).toMatchObject(REFUSED);
+  localStorage.clear();
+  expect(await visit(origin, restore)).toMatchObject(REFUSED);
+  await visit(origin, signIn);
+  expect(await visit(origin, restore)).toMatchObject(RESTORED);
+});
+
+test("init that migrates format 1 does not confirm its session, but the next does", async () => {
+  const origin = new Origin();
+  await createFixture(1);
+  expect(await visit(origin, signIn)).toMatchObject(RESTORED);
+  expect(await visit(origin, restore)).toMatchObject(REFUSED);
+  await visit(origin, signIn);
+  expect(await visit(origin, restore)).toMatchObject(RESTORED);
+});
+
+test.each([0, 30])("stored migration record holds until init, %i days later", async (days) => {
+  const origin = new Origin();
+  await createFixture(2);
   localStorage.setItem(...format2.UPGRADE);
-  const restored: unknown[] = [];
-  for (let week = 0; week < 2; week++) {
-    await origin.tab();
-    await origin.close();
-    await origin.advance(7 * 86_400_000);
-    restored.push(await origin.store().restoreSession());
-  }
-  expect(restored).toEqual([undefined, "ann"]);
+  await origin.advance(days * 86_400_000);
+  expect(await visit(origin, restore)).toMatchObject(REFUSED);
+  await visit(origin, signIn);
+  expect(await visit(origin, restore)).toMatchObject(RESTORED);
+});
+
+test("stored migration record holds until init without IndexedDB too", async () => {
+  const origin = new Origin();
+  vi.stubGlobal("indexedDB", undefined);
+  await visit(origin, signIn);
+  localStorage.setItem(...format2.UPGRADE);
+  expect((await visit(origin, restore)).session).toBeUndefined();
+  await visit(origin, signIn);
+  expect((await visit(origin, restore)).session).toBe("ann");
 });

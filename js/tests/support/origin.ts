@@ -96,6 +96,7 @@ export class Origin {
     vi.stubGlobal("localStorage", {
       getItem: (key: string) => items.get(key) ?? null,
       setItem: (key: string, value: string) => items.set(key, value),
+      removeItem: (key: string) => items.delete(key),
       clear: () => items.clear(),
     });
     vi.stubGlobal("navigator", hasLocks ? { locks: new Locks() } : {});

@@ -14,6 +14,8 @@ import type * as Weft from "../../src/index.js";
 import { IS_WEBKIT, TIMEOUT_MS } from "./browsers.js";
 
 const PACKAGE = fileURLToPath(new URL("../..", import.meta.url));
+/** The commit of 0.1.3, whose tabs must work beside current ones. */
+export const RELEASE = "b2a88430";
 
 declare global {
   /** The variables of a tab. `seen` collects everything that the page would display. */
