@@ -18,8 +18,7 @@ const RETRY_MAX_MS = 500;
 /** The remedies for the statuses that a wrong set-up causes. */
 const REMEDIES: Record<number, string> = {
   401: "; set WEFT_HTTP_TOKEN_FILE to the agent's token file",
-  404: "; check WEFT_AGENT, and that the agent has version 0.1.3 or later",
-  422: "; check that the agent has version 0.1.3 or later",
+  404: "; check WEFT_AGENT",
 };
 
 export interface Invalidation {

@@ -20,6 +20,3 @@ export function cache<V>(name: string, options: CacheOptions = {}): Cache<V> {
   client ??= new Client(connect());
   return client.cache(name, options);
 }
-
-const weft: { cache: typeof cache } = { cache };
-export default weft;

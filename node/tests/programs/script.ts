@@ -1,6 +1,7 @@
 // A short script, which must end without closing its cache.
 
-import weft, { type Cache, cache } from "weft-mesh";
+import * as weft from "weft-mesh";
+import { type Cache, cache } from "weft-mesh";
 
 const users: Cache<number> = weft.cache("users");
 let loads = 0;
