@@ -120,15 +120,6 @@ def parse_names(text: str) -> list[str]:
     return names
 
 
-def parse_skips(text: str) -> list[str]:
-    """Accepts unknown names, because version 0.1.1 had more benchmarks to skip."""
-    names = text.split(",")
-    for name in names:
-        if name not in BENCHMARKS:
-            say(f"--skip has no effect on {name!r}, which is not run")
-    return names
-
-
 def selection(options: argparse.Namespace) -> set[str]:
     return set(options.only or BENCHMARKS.keys() - {CHURN}) - set(options.skip)
 
@@ -140,7 +131,7 @@ def parse_arguments() -> argparse.Namespace:
         epilog=f"Benchmarks, in running order: {', '.join(BENCHMARKS)}.",
     )
     parser.add_argument("--only", type=parse_names, metavar="A,B", help="run only these benchmarks")
-    parser.add_argument("--skip", type=parse_skips, default=[], metavar="A,B", help="omit these")
+    parser.add_argument("--skip", type=parse_names, default=[], metavar="A,B", help="omit these")
     parser.add_argument("--traces", type=Path, metavar="DIR", help="access traces for hit-ratio")
     parser.add_argument(
         "--partial", action="store_true", help="rewrite only the selected benchmarks' figures"

@@ -61,11 +61,6 @@ class GeneratorTest(unittest.TestCase):
                 trials.append(json.dumps({"fault": fault, "system": system} | fields))
         assert readme.strip() == headlines.staleness("\n".join(trials))
 
-    def test_skipping_a_benchmark_without_figures_only_warns(self) -> None:
-        with patch("sys.argv", ["docs", "--skip", "build,churn"]), patch.object(docs, "say") as say:
-            assert "churn" in docs.parse_arguments().skip
-        say.assert_called_once_with("--skip has no effect on 'build', which is not run")
-
     def test_defaults_show_speed_and_memory_of_each_cache(self) -> None:
         caches = {"moka": 3.0, "quick_cache": 2.0, "weft": 1.0}
         speed = {name: {"cpu_ns": {"1": it}} for name, it in caches.items()}

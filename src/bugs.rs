@@ -81,8 +81,6 @@ pub(crate) enum Bug {
     PrunesWithoutFloor,
     /// Builds on the shares of a previous generation whose final record is unknown.
     AdoptsUnclosed,
-    /// Exchanges causal contexts without fingerprints or a floor, like releases up to `fc357ba`.
-    SendsPlainContexts,
     /// Takes the twigs of a leaf that differs to be equal.
     TrustsTwigs,
     /// Applies a patch to the current value, whichever write has set it.

@@ -14,12 +14,6 @@ pub const ELEMENT_PREFIX: &[u8] = b"\0e";
 /// The start of the keys that mark a group of writes.
 pub(crate) const GROUP_MARKER_PREFIX: &[u8] = b"\0weft.group";
 
-/// Returns whether a tag marks a Redis entry that release `fc357ba` would pass over in silence. A
-/// snapshot that has one gets a format version that it refuses.
-pub(crate) const fn is_later_redis_tag(tag: &[u8]) -> bool {
-    matches!(tag, [0, b'r', 2 | 3, ..])
-}
-
 // Receivers recognise these reasons by their texts (W-10), so they must not change.
 
 /// The reason of a record that cascades only because its write might still do so.

@@ -178,7 +178,7 @@ impl Services {
     /// at the end of the iteration, so earlier records need not be applied first.
     #[inline]
     pub(crate) fn intercept(&mut self, node: &mut Node, output: &Output, now: Instant) -> bool {
-        let Output::Holding(from, bytes) = output else { return false };
+        let Output::Service(from, bytes) = output else { return false };
         self.extensions.handle_message(node, (*from, bytes), now)
     }
 
@@ -196,7 +196,7 @@ impl Services {
             Output::Issued(arrival) if !self.replicas.is_idle() => {
                 self.replicas.apply_local(registry, arrival, clock());
             }
-            Output::Holding(from, bytes) => {
+            Output::Service(from, bytes) => {
                 self.replicas.handle_message(node, registry, (*from, bytes), clock().at);
             }
             Output::Flush(flush) => self.replicas.handle_flush(node, flush, now),

@@ -71,7 +71,6 @@ enum Command {
     /// Compare the speed, hit ratio and memory use of Weft's cache with other caches.
     Cache(cache::Options),
     /// Measure writes, initial synchronisation and reads of a replicated namespace.
-    #[command(alias = "held")]
     Replicated(replicated::Options),
     /// Compare reads from a Weft cache with reads from a Redis server.
     Reads(reads::Options),

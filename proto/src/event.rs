@@ -263,8 +263,8 @@ pub enum Output {
     Member(MemberEvent),
     /// Part of a directory message arrived.
     Directory(SocketAddr, Vec<u8>),
-    /// A live member sent a message for the local replicas.
-    Holding(Origin, Vec<u8>),
+    /// A live member sent a message for a local replica, request handler or channel.
+    Service(Origin, Vec<u8>),
     /// The node has left. The flag is `true` if a peer acknowledged its last record. Send the
     /// remaining packets, then stop.
     Left(bool),
@@ -287,8 +287,8 @@ pub enum Purpose {
     Membership,
     /// Probes the path MTU, or acknowledges a probe.
     Path,
-    /// Compares or transfers replicated values.
-    Holding,
+    /// Serves a replica, a request or a channel.
+    Service,
     /// Carries cookies, key IDs, stream endings, directory messages or multicast reception reports.
     Other,
 }

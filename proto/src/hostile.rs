@@ -53,9 +53,7 @@ pub const TARGETS: &[Target] = &[
 
 /// Returns the wire number of every section kind.
 pub fn section_kinds() -> impl Iterator<Item = u8> {
-    (0..=u8::MAX).filter(|&byte| {
-        Kind::from_wire(byte).is_some() || [Departures::KIND, KeyRequestList::KIND].contains(&byte)
-    })
+    (0..=u8::MAX).filter(|&byte| Kind::from_wire(byte).is_some())
 }
 
 /// The key of the fuzzed meshes. Captured packets in the corpus are encrypted with it.
@@ -81,10 +79,7 @@ fn header(bytes: &[u8]) {
 fn sections(bytes: &[u8]) {
     let mut reader = Reader::new(bytes);
     let Ok(origin) = packet::decode_prelude(&mut reader) else { return };
-    loop {
-        while Departures::is_next(&reader) && Departures::take(&mut reader).is_ok() {}
-        while KeyRequestList::is_next(&reader) && KeyRequestList::take(&mut reader).is_ok() {}
-        let Ok(Some(section)) = section::next(&mut reader) else { return };
+    while let Ok(Some(section)) = section::next(&mut reader) {
         decode_section(origin, &section);
     }
 }
@@ -109,12 +104,14 @@ fn decode_section(from: Origin, section: &Section<'_>) {
         Kind::Response => drop(Response::take(section)),
         Kind::Keys => drop(Keys::take(section)),
         Kind::Endings => drop(Endings::take(section)),
+        Kind::Departures => drop(Departures::take(section)),
+        Kind::KeyRequests => drop(KeyRequestList::take(section)),
         Kind::FreshnessQuery => drop(FreshnessQuery::take(section)),
         Kind::FreshnessReply => drop(FreshnessReply::take(section)),
         Kind::Listing => drop(Listing::take(section)),
         Kind::Farewell => drop(Farewell::take(section)),
         // These have separate targets: `swim` in this module, the others in the library.
-        Kind::Swim | Kind::Directory | Kind::Holding => {}
+        Kind::Swim | Kind::Directory | Kind::Service => {}
         // These have no body, or one that is ignored.
         Kind::Heard | Kind::Probe | Kind::Probed => {}
     }

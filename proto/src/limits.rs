@@ -257,8 +257,8 @@ pub const CONTROL_QUEUE_MAX: usize = 8_192;
 /// Maximum size of a directory section, in bytes. Fits in [`PACKET_BYTES_LEAST`].
 pub const DIRECTORY_BYTES_MAX: usize = 464;
 
-/// Size of a replica message that any path carries, in bytes. Fits in [`PACKET_BYTES_LEAST`].
-pub const HOLDING_BYTES_LEAST: usize = 464;
+/// Size of a service message that any path carries, in bytes. Fits in [`PACKET_BYTES_LEAST`].
+pub const SERVICE_BYTES_MIN: usize = 464;
 
 /// Maximum number of keys in a keyring: the current key, the next, and two older ones.
 pub const KEYS_MAX: usize = 4;

@@ -30,7 +30,7 @@ const SEGMENTS_MAX: usize = 1_024;
 const ACK_DELAY: Duration = Duration::from_millis(1);
 /// The interval between greetings, until [`SILENT_AFTER`] has passed.
 const GREETING_INTERVAL: Duration = Duration::from_millis(100);
-/// A peer that ignores greetings for this long is unreachable, or runs a release without channels.
+/// A peer that ignores greetings for this long is unreachable.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// The interval between greetings to a silent peer that has answered before.
 const SILENT_GREETING_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use weft_proto::id::{Boot, Namespace, Origin, PeerId, Seq};
-use weft_proto::limits::{HOLDING_BYTES_LEAST, NAMESPACE_BYTES_MAX, STREAMS_MAX};
+use weft_proto::limits::{NAMESPACE_BYTES_MAX, SERVICE_BYTES_MIN, STREAMS_MAX};
 use weft_proto::node::Node;
 use weft_proto::time::Instant;
 use weft_proto::wire::bytes::{Reader, Write as _};
@@ -31,7 +31,7 @@ const POSITION_BYTES: usize = 24;
 
 const _: () = assert!(MESSAGE_BYTES_MAX + STREAMS_MAX * POSITION_BYTES + 2 <= FRAME_BYTES_MAX);
 const _: () =
-    assert!(1 + NAMESPACE_BYTES_MAX + RELAY_HEADER_BYTES + ACK_BYTES_MAX <= HOLDING_BYTES_LEAST);
+    assert!(1 + NAMESPACE_BYTES_MAX + RELAY_HEADER_BYTES + ACK_BYTES_MAX <= SERVICE_BYTES_MIN);
 
 /// A counter for session numbers and epochs.
 pub(super) struct Sessions(pub(super) u64);
@@ -227,20 +227,20 @@ impl Link {
         start_section(name.as_str(), buffer);
         let (peer, prefix) = (self.member.0.peer, buffer.len());
         let relay = self.route.choose(node, peer, self.channel.unanswered_since(), now);
-        let path_bytes = node.holding_bytes_max(peer).max(HOLDING_BYTES_LEAST);
+        let path_bytes = node.service_bytes_max(peer).max(SERVICE_BYTES_MIN);
         let sizes = match relay {
-            None => (HOLDING_BYTES_LEAST - prefix, path_bytes - prefix),
+            None => (SERVICE_BYTES_MIN - prefix, path_bytes - prefix),
             // This peer does not know what the second hop can carry.
-            Some(_) => [HOLDING_BYTES_LEAST - prefix - RELAY_HEADER_BYTES; 2].into(),
+            Some(_) => [SERVICE_BYTES_MIN - prefix - RELAY_HEADER_BYTES; 2].into(),
         };
         while self.channel.poll_transmit(now, sizes, buffer) {
             // A full send queue is treated as packet loss.
-            node.send_holding(peer, buffer);
+            node.send_service_message(peer, buffer);
             if let Some((relay, wants_relay)) = relay {
                 let packet = &buffer.split_off(prefix);
                 Relayed { is_for_relay: true, other_end: self.member.0, wants_relay, packet }
                     .encode(buffer);
-                node.send_holding(relay, buffer);
+                node.send_service_message(relay, buffer);
             }
             buffer.truncate(prefix);
         }

@@ -173,7 +173,7 @@ impl ExtensionService {
                 start_section(name, &mut self.buffer);
                 Relayed { is_for_relay: false, other_end: from, ..relayed }
                     .encode(&mut self.buffer);
-                node.send_holding(relayed.other_end.peer, &self.buffer);
+                node.send_service_message(relayed.other_end.peer, &self.buffer);
                 return true;
             }
             Some(Relayed { other_end, wants_relay, packet, .. }) => {
@@ -196,7 +196,7 @@ impl ExtensionService {
         } else if let Some(refusal) = packet.refusal(self.sessions.0) {
             start_section(name, &mut self.buffer);
             refusal.encode(&mut self.buffer);
-            node.send_holding(from.peer, &self.buffer);
+            node.send_service_message(from.peer, &self.buffer);
         }
         true
     }
@@ -232,7 +232,7 @@ impl ExtensionService {
         while self.farewells.front().is_some_and(|first| first.due_at <= now)
             && let Some(farewell) = self.farewells.pop_front()
         {
-            node.send_holding(farewell.to, &farewell.section);
+            node.send_service_message(farewell.to, &farewell.section);
             let (due_at, copies_left) = (now + FAREWELL_INTERVAL, farewell.copies_left - 1);
             if copies_left > 0 {
                 self.farewells.push_back(Farewell { due_at, copies_left, ..farewell });

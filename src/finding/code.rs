@@ -1,4 +1,4 @@
-//! The codes of all findings. Released ones never change. The constants are for Weft's own crates.
+//! The codes of all findings. Documented ones keep their names. The constants are for Weft's own crates.
 
 macro_rules! codes {
     ($($name:ident = $code:literal,)*) => {
@@ -72,7 +72,6 @@ codes! {
     REPLICA_UNAVAILABLE = "replica_unavailable",
     REPLICA_WRITERS = "replica_writers",
     REQUESTS_REFUSED = "requests_refused",
-    RETIREMENT_BLOCKED = "retirement_blocked",
     SCHEMA_MISMATCH = "schema_mismatch",
     SEED = "seed",
     SETTINGS_MISMATCH = "settings_mismatch",

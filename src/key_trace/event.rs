@@ -67,10 +67,9 @@ pub struct TraceLane {
     /// The hashes of the tags that the key is known to have had, or `None` if it has not been seen
     /// in a cache.
     pub tags: Option<Vec<u32>>,
-    /// The time of this response, on the scale of [`TraceEvent::at_us`]. `None` without a filter,
-    /// and from a peer of 0.1.2 or earlier.
+    /// The time of this response, on the scale of [`TraceEvent::at_us`]. `None` without a filter.
     pub now_us: Option<u64>,
-    /// The peer's copy of the key. `None` from a peer of 0.1.2 or earlier.
+    /// The peer's copy of the key.
     pub copy: Option<TracedCopy>,
     /// The newest record that is known to cover the key, and that the peer has published or
     /// applied. It may be missing while the peer is [`searching`](Self::searching).
@@ -158,7 +157,6 @@ pub struct TracedRecord {
     pub soft: bool,
     /// Whether it only may cover the key, because that depends on tags or leases that are unknown.
     pub possible: bool,
-    /// When it was published, in milliseconds since the Unix epoch on its origin's clock. `None`
-    /// from a peer of 0.1.2 or earlier.
+    /// When it was published, in milliseconds since the Unix epoch on its origin's clock.
     pub published_at_ms: Option<u64>,
 }

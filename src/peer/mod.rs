@@ -382,7 +382,7 @@ impl Peer {
             self.apply_arrivals(false, driver);
             let Self { node, registry, requests, .. } = self;
             match &output {
-                Output::Holding(from, bytes)
+                Output::Service(from, bytes)
                     if requests.handle_message(node, registry, (*from, bytes), now) =>
                 {
                     continue;
@@ -401,7 +401,7 @@ impl Peer {
             }
             self.services.handle_output(node, registry, &output, now, || driver.now());
             let event = match output {
-                Output::Apply(_) | Output::Holding(..) => continue,
+                Output::Apply(_) | Output::Service(..) => continue,
                 Output::Issued(arrival) => Event::Issued(arrival),
                 Output::Flush(flush) => Event::Flushed(flush),
                 Output::Member(event) => Event::Member(event),

@@ -49,9 +49,9 @@ pub(super) enum GatewayRequest<'a> {
     Progress { token: &'a str, query: StatusQuery },
     /// Requests a [full resynchronisation](Regions::resync) with a region.
     Resync(&'a str),
-    /// Requests [`Regions::names`]. Gateways of `b31bfee` respond like any other peer, with `None`.
+    /// Requests [`Regions::names`].
     Names,
-    /// Requests the gateway's [`RegionTraffic`] with a linked region. Unknown to `b31bfee`.
+    /// Requests the gateway's [`RegionTraffic`] with a linked region.
     Traffic(&'a str),
 }
 

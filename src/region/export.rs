@@ -20,9 +20,7 @@ use super::values::{Exported, ValueExporter};
 use super::{CarriedNamespaces, has_value, is_invalidation};
 use crate::bugs::{Bug, Bugs};
 use crate::region_traffic::RegionTraffic;
-use crate::replicated::{
-    ReplicaTable, is_withheld_from, may_export_to, residency, with_remaining_ttl,
-};
+use crate::replicated::{ReplicaTable, is_withheld_from, may_export_to, with_remaining_ttl};
 use crate::watch::{AppliedBatch, AppliedRun, Chunk, RecordKind, Watch};
 
 /// Encoding stops once this many bytes are ready to send, or the source is drained.
@@ -426,16 +424,6 @@ impl Exporter {
         Ok(records)
     }
 
-    /// Leaves values to anti-entropy if their records have lost their list of regions, which happens
-    /// when a peer of `b31bfee` compacts its log.
-    fn skip_unaddressed(&mut self, carried: &CarriedNamespaces, namespace: &Arc<str>) {
-        self.values.reset();
-        let regions = residency(&self.replicas, namespace).filter(|_| carried.contains(namespace));
-        if regions.is_some_and(|regions| regions.contains(self.destination.as_str())) {
-            self.missing_values.insert(Arc::clone(namespace));
-        }
-    }
-
     /// Makes a checkpoint due at a gateway's first record. That gateway can take over without a
     /// flush only from a cursor that covers one of its records.
     fn note_gateway(&mut self, batch: &AppliedBatch) {
@@ -463,9 +451,6 @@ impl Exporter {
             // recent cursor keeps that replay short.
             self.has_traffic |=
                 run.region.as_deref().is_some_and(|region| region != self.destination.as_str());
-            if run.kind == RecordKind::Value && run.regions.as_deref() == Some(&[]) {
-                self.skip_unaddressed(carried, &run.namespace);
-            }
             // The destination must not report these values as imported.
             if run.kind == RecordKind::Value
                 && carried.contains(&run.namespace)

@@ -16,8 +16,7 @@ use super::progress::{Progress, StatusQuery};
 /// their metadata.
 pub(super) const FRAME_BYTES_MAX: usize = 2 << 20;
 
-/// The kind of value records that name their regions. A gateway of `b31bfee` would relay them
-/// through other regions, so they have a kind that it does not know and replaces with a flush.
+/// The kind of value records that name their regions. Gateways of 0.1.3 send and expect it.
 pub(super) const KIND_LIMITED_VALUE: u8 = 0x80 | RecordKind::Value as u8;
 
 /// A message between the gateways of two regions.

@@ -286,11 +286,9 @@ impl CausalContext {
         })
     }
 
-    /// Returns the ranges that start after `last`, ordered by stream and sequence number.
-    pub(super) fn ranges_after(&self, last: Option<Dot>) -> impl Iterator<Item = RecordRange> + '_ {
-        let span = last.unwrap_or(Dot::ALL.start)..Dot::ALL.end;
-        let ranges = self.ranges_in(span).map(|range| range.records);
-        ranges.filter(move |&(origin, seq, _)| Some(Dot { origin, seq }) > last)
+    /// Returns all ranges, ordered by stream and sequence number.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = RecordRange> + '_ {
+        self.ranges_in(Dot::ALL).map(|range| range.records)
     }
 
     fn lists(&self, dot: Dot) -> bool {

@@ -5,13 +5,12 @@ use std::ops::Range;
 use weft_proto::error::DropReason;
 use weft_proto::id::{Boot, Origin, PeerId};
 use weft_proto::wire::bytes::{Reader, Write as _};
-use weft_proto::wire::value::RecordRange;
 
 use super::causal_context::{Dot, WriterRange};
 use super::floor::Floor;
 
-/// The `instance` of a round's first request, if the requester reads kind 23. Releases up to
-/// `fc357ba` send zero there, and ignore what they receive.
+/// The `instance` of a round's first request, without which a replica of 0.1.3 does not respond with
+/// kind 23.
 pub(super) const READS_SPANS: u32 = 2;
 /// The encoded size of a [`WriterRange`], which exceeds that of a [`Part`].
 pub(super) const WRITER_RANGE_BYTES: usize = 16 + 8 + 8 + 8 + 1;
@@ -32,11 +31,10 @@ pub(super) struct SpanQuery {
 
 /// What one response says about the causal context.
 #[derive(Clone, Debug)]
-pub(super) enum ContextPage {
-    /// Kind 3, which releases up to `fc357ba` exchange.
-    Plain { is_last: bool, ranges: Vec<RecordRange> },
-    /// Kind 23.
-    Span { step: u32, floor: Floor, content: SpanContent },
+pub(super) struct ContextPage {
+    pub(super) step: u32,
+    pub(super) floor: Floor,
+    pub(super) content: SpanContent,
 }
 
 #[derive(Clone, Debug)]

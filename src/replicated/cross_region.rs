@@ -177,8 +177,7 @@ pub(crate) async fn respond(
     let responses = match message {
         Message::IsReplica(_) => vec![announcement(&replica, false)],
         _ if !shared.may_export_to(region) => vec![Message::NotReplica],
-        Message::ContextRequest { round, instance: requested, after: Some(_) }
-        | Message::SpanRequest { round, instance: requested, .. }
+        Message::SpanRequest { round, instance: requested, .. }
         | Message::FingerprintRequest { round, instance: requested, .. }
         | Message::EntriesRequest { round, instance: requested, .. }
             if requested != instance_of(shared) =>
@@ -191,7 +190,7 @@ pub(crate) async fn respond(
                 return Vec::new();
             };
             // The remote gateway takes a completed round as proof that it lacks nothing.
-            if matches!(message, Message::ContextRequest { after: None, .. })
+            if matches!(message, Message::ContextRequest { .. })
                 && shared.is_recovering.load(Relaxed)
             {
                 return vec![Message::NotReplica.encode(name, now)];

@@ -5,12 +5,11 @@
 
 use weft_proto::error::DropReason;
 use weft_proto::id::{Boot, Origin, PeerId};
-use weft_proto::limits::{HOLDING_BYTES_LEAST, NAMESPACE_BYTES_MAX};
+use weft_proto::limits::{NAMESPACE_BYTES_MAX, SERVICE_BYTES_MIN};
 use weft_proto::wire::bytes::{Reader, Write as _};
-use weft_proto::wire::value::{RecordRanges, Tags, VERSION_MAX};
+use weft_proto::wire::value::{Tags, VERSION_MAX};
 
-use super::causal_context::Dot;
-use super::context_message::{ContextPage, SpanContent, SpanQuery, put_dot, take_dot};
+use super::context_message::{ContextPage, READS_SPANS, SpanContent, SpanQuery};
 use super::entry::{Content, Entry, Stamp};
 use super::expiry::{NEVER, deadline};
 use super::floor::Floor;
@@ -21,7 +20,7 @@ use super::storage::LEAVES;
 pub(super) const FINGERPRINTS_PER_MESSAGE: usize = 64;
 /// The parts of a leaf. Their fingerprints fill the smallest packet.
 pub(super) const TWIGS_PER_LEAF: usize = 96;
-const _: () = assert!(NAMESPACE_BYTES_MAX + 8 + 4 * TWIGS_PER_LEAF <= HOLDING_BYTES_LEAST);
+const _: () = assert!(NAMESPACE_BYTES_MAX + 8 + 4 * TWIGS_PER_LEAF <= SERVICE_BYTES_MIN);
 /// The most leaves in one twig request, which makes both event loops read all their entries.
 pub(super) const TWIG_LEAVES_MAX: usize = 16;
 /// The size limit of a schema, which consists of a codec name, a merge kind and a merge name.
@@ -32,8 +31,6 @@ pub(super) const HASH_RANGES_MAX: usize = 16;
 const ENTRY_HEADER_BYTES: usize = 8 + 8 + 16 + 8 + 4 + 2 + 2 + 2 + 4;
 /// The size of an entries response, excluding the entries and the namespace name.
 pub(super) const ENTRIES_HEADER_BYTES: usize = 1 + 1 + 4 + 5 + 8 + 8;
-/// The size of a causal context response, excluding the ranges and the namespace name.
-pub(super) const CONTEXT_HEADER_BYTES: usize = 1 + 1 + 4 + 4 + 8 + 8 + 1;
 
 /// What a replica tells other members about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,11 +75,11 @@ pub(super) enum Message {
     Patches { accepts: bool },
     /// Kind 9: the sender has reopened the namespace since it reported its causal context.
     Reopened { round: u32 },
-    /// Kind 2: requests the receiver's causal context, continuing after the given record.
-    ContextRequest { round: u32, instance: u32, after: Option<Dot> },
+    /// Kind 2: begins a round, and requests the receiver's causal context.
+    ContextRequest { round: u32 },
     /// Kind 22: requests a span of the receiver's causal context.
     SpanRequest { round: u32, instance: u32, query: SpanQuery },
-    /// Kinds 3 and 23: part of the sender's causal context, the highest version that it knows, and
+    /// Kind 23: part of the sender's causal context, the highest version that it knows, and
     /// the version up to which all values are deleted.
     ContextResponse {
         round: u32,
@@ -150,20 +147,6 @@ fn put_header(out: &mut Vec<u8>, header: ResponseHeader) {
 fn take_header(reader: &mut Reader<'_>) -> Result<ResponseHeader, DropReason> {
     let (request_id, flags) = (reader.u32()?, reader.u8()?);
     Ok(ResponseHeader { request_id, is_last: flags & 1 != 0, is_unverified: flags & 2 != 0 })
-}
-
-fn put_page(out: &mut Vec<u8>, page: &ContextPage) {
-    match page {
-        ContextPage::Plain { is_last, ranges } => {
-            out.put_u8(u8::from(*is_last));
-            out.extend_from_slice(&RecordRanges::bytes(ranges));
-        }
-        ContextPage::Span { step, floor, content } => {
-            out.put_u32(*step);
-            floor.encode(out);
-            content.encode(out);
-        }
-    }
 }
 
 fn put_origin(out: &mut Vec<u8>, origin: Origin) {
@@ -287,11 +270,10 @@ impl Message {
                 out.put_u8(9);
                 out.put_u32(*round);
             }
-            Self::ContextRequest { round, instance, after } => {
+            Self::ContextRequest { round } => {
                 out.put_u8(2);
                 out.put_u32(*round);
-                out.put_u32(*instance);
-                after.iter().for_each(|&dot| put_dot(&mut out, dot));
+                out.put_u32(READS_SPANS);
             }
             Self::SpanRequest { round, instance, query } => {
                 out.put_u8(22);
@@ -300,12 +282,14 @@ impl Message {
                 query.encode(&mut out);
             }
             Self::ContextResponse { round, instance, highest_version, cleared_version, page } => {
-                out.put_u8(if matches!(page, ContextPage::Plain { .. }) { 3 } else { 23 });
+                out.put_u8(23);
                 out.put_u32(*round);
                 out.put_u32(*instance);
                 out.put_u64(*highest_version);
                 out.put_u64(*cleared_version);
-                put_page(&mut out, page);
+                out.put_u32(page.step);
+                page.floor.encode(&mut out);
+                page.content.encode(&mut out);
             }
             Self::FingerprintRequest { round, instance, groups } => {
                 out.put_u8(4);
@@ -415,12 +399,8 @@ impl Message {
             }
             1 => Self::NotReplica,
             26 => Self::Patches { accepts: reader.u8()? != 0 },
-            2 => {
-                let (round, instance) = (reader.u32()?, reader.u32()?);
-                let after = if reader.is_empty() { None } else { Some(take_dot(&mut reader)?) };
-                Self::ContextRequest { round, instance, after }
-            }
-            kind @ (3 | 23) => Self::decode_context_response(kind, &mut reader)?,
+            2 => Self::ContextRequest { round: reader.u32()? },
+            23 => Self::decode_context_response(&mut reader)?,
             4 => Self::FingerprintRequest {
                 round: reader.u32()?,
                 instance: reader.u32()?,
@@ -502,23 +482,16 @@ impl Message {
         Ok(Self::SpanRequest { round, instance, query: SpanQuery::decode(reader)? })
     }
 
-    fn decode_context_response(kind: u8, reader: &mut Reader<'_>) -> Result<Self, DropReason> {
+    fn decode_context_response(reader: &mut Reader<'_>) -> Result<Self, DropReason> {
         let (round, instance) = (reader.u32()?, reader.u32()?);
         let (highest_version, cleared_version) = (reader.u64()?, reader.u64()?);
         if highest_version.max(cleared_version) > VERSION_MAX {
             return Err(DropReason::BadSection);
         }
-        let page = if kind == 3 {
-            let is_last = reader.u8()? != 0;
-            let ranges = RecordRanges::read(reader.rest()).ok_or(DropReason::BadSection)?;
-            ContextPage::Plain { is_last, ranges: ranges.ranges().collect() }
-        } else {
-            let (step, floor) = (reader.u32()?, Floor::decode(reader, highest_version)?);
-            ContextPage::Span {
-                step,
-                floor,
-                content: SpanContent::decode(reader, highest_version)?,
-            }
+        let page = ContextPage {
+            step: reader.u32()?,
+            floor: Floor::decode(reader, highest_version)?,
+            content: SpanContent::decode(reader, highest_version)?,
         };
         Ok(Self::ContextResponse { round, instance, highest_version, cleared_version, page })
     }

@@ -8,7 +8,7 @@ use super::namespace::ReplicaTable;
 use crate::rpc::{CONFIRMED, DECLINED};
 
 /// The request lists namespaces, separated by spaces. The response is [`CONFIRMED`] unless a
-/// replica of one of them may lack values. Peers of release `b31bfee` have no such handler.
+/// replica of one of them may lack values.
 const HANDLER_NAME: &str = "weft.replicas";
 
 /// Registers the request handler.

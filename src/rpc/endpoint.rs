@@ -299,7 +299,7 @@ fn id_base(node: &Node) -> u64 {
 
 /// Sends a message, unreliably.
 fn send(node: &mut Node, to: PeerId, name: &Namespace, message: &Message<'_>) {
-    node.send_holding(to, &message.encode(name.as_str()));
+    node.send_service_message(to, &message.encode(name.as_str()));
 }
 
 /// Splits `payload` into fragments, starting at offset `from`.
@@ -310,7 +310,7 @@ fn fragments<'a>(
     payload: &'a [u8],
     from: usize,
 ) -> impl Iterator<Item = Fragment<'a>> + use<'a> {
-    let fragment_len = node.holding_bytes_max(to).saturating_sub(Fragment::HEADER_BYTES);
+    let fragment_len = node.service_bytes_max(to).saturating_sub(Fragment::HEADER_BYTES);
     let fragment_len = fragment_len.clamp(1, PACKET_BYTES_MAX);
     let to_u32 = |len: usize| u32::try_from(len).expect("invariant: at most BYTES_MAX");
     let total_len = to_u32(payload.len());
@@ -326,7 +326,10 @@ fn fragments<'a>(
 /// Returns `false` if the request could not be queued, for example because the peer is not live.
 fn send_request(node: &mut Node, id: u64, call: &RpcCall) -> bool {
     fragments(node, call.to, id, &call.request, 0).all(|fragment| {
-        node.send_holding(call.to, &Message::Request(fragment).encode(call.namespace.as_str()))
+        node.send_service_message(
+            call.to,
+            &Message::Request(fragment).encode(call.namespace.as_str()),
+        )
     })
 }
 

@@ -219,7 +219,7 @@ impl Sim {
         self.wake(peer);
     }
 
-    /// Makes a peer drop the channel packets that others send through it, as earlier releases do.
+    /// Makes a peer drop the channel packets that others send through it.
     pub fn stop_relaying(&mut self, peer: PeerAt) {
         self.processes[peer.0].station.peer.services.extensions.relays = false;
     }

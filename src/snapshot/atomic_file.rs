@@ -125,8 +125,8 @@ fn starts_with(mut file: &File, magic: &[u8]) -> bool {
 
 /// Returns whether a process that is visible in `/proc` has a file of this name open.
 ///
-/// This finds writers of release `b31bfee`, which take no lock, and writers that are about to take
-/// it. The name has 64 random bits, so it identifies the file in any mount namespace.
+/// This finds writers on a file system without locks, and writers that are about to take the
+/// lock. The name has 64 random bits, so it identifies the file in any mount namespace.
 fn is_open(name: &OsStr) -> bool {
     let list = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
     let mut descriptors =

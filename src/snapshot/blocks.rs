@@ -6,9 +6,7 @@
 //!
 //! The trailer is its type, the number of entries (`u64`), the format version (`u8`), and the
 //! namespace and region, each after its length (`u8`). In *legacy* files, written by release
-//! `b31bfee`, it ends after the number of entries. That release ignores the additional fields, and
-//! the magic string is unchanged, so after a rollback it reads current files up to their first
-//! trailer.
+//! `b31bfee`, it ends after the number of entries.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};

@@ -35,8 +35,6 @@ const LISTED_MAX: usize = 4;
 /// Allows for the restart of a follower, and for the news of one to reach a new peer.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Log filters may name this path, which releases have used.
-const LOG_TARGET: &str = "weft::station::sources";
 const KEY_PREFIX: &str = "weft.source.1.";
 /// Ends the key of a repeated entry, so that it does not replace that of a follower.
 const REPEAT_SUFFIX: &str = ".seen";
@@ -234,7 +232,7 @@ impl SourceRoster {
         let findings = Vec::from_iter(unfollowed.chain(differences));
         for finding in findings.iter().filter(|it| !self.findings.contains(it)) {
             let warning = finding.to_string();
-            log::warn!(target: LOG_TARGET, "{warning}");
+            log::warn!("{warning}");
         }
         self.findings = findings;
     }

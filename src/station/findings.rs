@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_proto::id::PeerId;
-use weft_proto::limits::{LISTED_MAX, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
+use weft_proto::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
 use weft_proto::member::{Identity, MemberState};
 use weft_proto::spread::PathFault;
 use weft_proto::time::Now;
@@ -154,21 +154,7 @@ impl Station {
 
     /// Reports that departed processes have filled a table.
     fn retirement_finding(&self, now: Now) -> Option<Finding> {
-        let node = &self.peer.node;
-        let view = node.retirement_view();
-        let departed = view.listed.saturating_sub(node.live_members());
-        if let Some(member) = view.blocked_by.filter(|_| departed > LISTED_MAX / 2) {
-            let name = self.name_of(member.peer);
-            let message = format!(
-                "{departed} departed processes cannot be retired while {name} runs an earlier \
-                 release; beyond {LISTED_MAX} processes, new peers get no horizon"
-            );
-            let remedy = "upgrade every peer";
-            return Some(
-                Finding::new(code::RETIREMENT_BLOCKED, Warning, message, remedy).about(name),
-            );
-        }
-        view.overflowed_at.filter(|&at| now.at < at + EVENT_TTL)?;
+        self.peer.node.retirement_view().overflowed_at.filter(|&at| now.at < at + EVENT_TTL)?;
         Some(Finding::new(
             code::DEPARTED_LIMIT,
             Warning,

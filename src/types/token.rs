@@ -18,7 +18,7 @@ use weft_proto::id::{Boot, Label, Origin, PeerId, Seq};
 /// active streams. This keeps its text well below HTTP header limits.
 pub(crate) const TOKEN_POSITIONS_MAX: usize = 16;
 /// A position that stands for omitted ones, and is reached when the reader's horizon passes the start
-/// of its wait. Releases up to `fc357ba` never reach it, and so report [`Behind`].
+/// of its wait.
 pub(crate) const OVERFLOW: (Origin, Seq) =
     (Origin { peer: PeerId(0), boot: Boot(0) }, Seq(u64::MAX));
 /// The prefix of a token's text. The digit is the format version.

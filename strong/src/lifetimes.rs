@@ -1,7 +1,7 @@
 //! Lets a read-only transaction learn the time that its values have left on the leader's clock.
 //!
-//! The request is a read of a reserved key, so that the messages keep their format. A leader of
-//! release `fc357ba` finds no value there, and neither does a transaction that writes.
+//! The request is a read of a reserved key, so that the messages keep their format. A transaction
+//! that writes finds no value there.
 
 use std::time::Duration;
 

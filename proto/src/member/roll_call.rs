@@ -40,8 +40,8 @@ const PAUSED_ROUNDS_MAX: u32 = 8;
 const REPORT_FANOUT: usize = 3;
 /// The size of a message's record count. A roll call's probes are recognised by its absence.
 const COUNT_BYTES: usize = 2;
-/// Released peers respond through foca, which adds a count. This number then identifies their
-/// responses, and one in 256 ordinary ones, which can at worst delay one suspicion.
+/// Identifies the responses to a roll call, and one in 256 ordinary ones, which can at worst delay
+/// one suspicion.
 const PROBE_NUMBER: ProbeNumber = 0;
 
 /// The current roll call, and what carries over to the next.

@@ -20,7 +20,7 @@ const RESPONSE_PACKET_BYTES: usize = HEADER_BYTES + PRELUDE_BYTES + section::siz
 /// must be verified first to prevent amplification.
 const fn has_large_response(section: &Section<'_>) -> bool {
     match section.kind {
-        Kind::Pull | Kind::Digest | Kind::Directory | Kind::Holding => true,
+        Kind::Pull | Kind::Digest | Kind::Directory | Kind::Service => true,
         Kind::Heads => section.flags & Heads::WANTED != 0,
         _ => false,
     }

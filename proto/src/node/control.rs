@@ -36,8 +36,6 @@ pub(super) struct Outgoing {
 pub(super) struct ControlQueue {
     sections: VecDeque<Outgoing>,
     dropped: u64,
-    /// Whether this peer poses as a release without retirement, which only tests ask for.
-    pub(super) hides_support: bool,
     /// The fingerprint of the key requests, which every digest carries.
     pub(super) key_fingerprint: u32,
 }
@@ -89,7 +87,7 @@ impl ControlQueue {
         let has_capacity = self.sections.len() < CONTROL_QUEUE_MAX / 2;
         if has_capacity {
             self.push_unicast(to, |out| {
-                section::put(out, Kind::Holding, 0, 0, |out| out.extend_from_slice(bytes));
+                section::put(out, Kind::Service, 0, 0, |out| out.extend_from_slice(bytes));
             });
         }
         has_capacity
@@ -119,18 +117,14 @@ impl ControlQueue {
     }
 
     pub(super) fn digest(&mut self, to: SocketAddr, digest: &Digest) {
-        let (flags, word) = (self.support_flag(), self.key_fingerprint);
-        self.push_unicast(to, |out| digest.put_with(flags, word, out));
+        let word = self.key_fingerprint;
+        self.push_unicast(to, |out| digest.put_with(Heads::RETIRES, word, out));
     }
 
     pub(super) fn key_requests(&mut self, to: SocketAddr, entries: &[(Namespace, u16)]) {
         for entries in entries.chunks(KeyRequestList::ENTRIES_MAX) {
             self.push_unicast(to, |out| KeyRequestList::put(entries, out));
         }
-    }
-
-    const fn support_flag(&self) -> u8 {
-        if self.hides_support { 0 } else { Heads::RETIRES }
     }
 
     pub(super) fn departures(&mut self, to: SocketAddr, subject: Subject, entries: &[Departure]) {
@@ -230,7 +224,7 @@ impl ControlQueue {
 
     /// Sends a joining peer's heads and requests all of the recipient's.
     pub(super) fn request_heads(&mut self, to: SocketAddr, streams: &Streams) {
-        self.heads(to, streams, |_| true, Heads::WANTED | self.support_flag());
+        self.heads(to, streams, |_| true, Heads::WANTED | Heads::RETIRES);
     }
 
     /// Sends all heads in response to a joining peer. The response began when the queue had the

@@ -85,7 +85,7 @@ impl Node {
     ) -> Result<(), DropReason> {
         let peer = from.origin.peer;
         for &(origin, last_seq) in &endings.endings {
-            // Only a released peer takes a retirement for a stream that can be forgotten.
+            // A retirement is never forgotten, whatever a peer reports (W-32).
             if origin == self.streams.own() || origin.is_retirement() && self.tracks(origin) {
                 continue;
             }
@@ -118,10 +118,8 @@ impl Node {
             return;
         }
         let mut origins = Vec::from_iter(origins);
-        if !self.retirements.is_unsupported_by(to.origin) {
-            self.send_retired(to.addr, &origins);
-            origins.retain(|&origin| !self.streams.is_retired(origin));
-        }
+        self.send_retired(to.addr, &origins);
+        origins.retain(|&origin| !self.streams.is_retired(origin));
         let ending_of =
             |origin| Some((origin, self.streams.forgotten(origin).filter(|it| it.0 > 0)?));
         let endings: Vec<(Origin, Seq)> = origins.into_iter().filter_map(ending_of).collect();

@@ -92,8 +92,6 @@ impl Node {
             member != self.origin()
                 && self.may_publish(member)
                 && !self.handover.leavers.contains(&member.peer)
-                // An earlier release pulls the records, but does not accept them.
-                && !self.retirements.is_unsupported_by(member)
                 && self.horizon.last_contact(member) < latest
         });
         self.handover.has_stranded = has_stranded;
@@ -133,10 +131,6 @@ impl Node {
             heads.retain(|head| may_return || head.origin.peer != peer);
             for chunk in heads.chunks(HEADS_MAX) {
                 self.control.list_heads(addr, Heads::LEAVING, chunk);
-            }
-            // Released peers accept nothing, but their acknowledgement of this stream will do.
-            if self.handover.is_pending(self.streams.own()) {
-                self.control.beacon(addr, self.streams.own_head());
             }
         }
         // A forgotten stream has been applied by every peer.

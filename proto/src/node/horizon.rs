@@ -214,10 +214,7 @@ impl Node {
             self.introduction.on_response();
             let origins = listing.entries.iter().map(|&(origin, _)| origin);
             let retired = Vec::from_iter(origins.filter(|&it| self.streams.is_retired(it)));
-            // A released peer lists a stream for a day, whatever it is told.
-            if !self.retirements.is_unsupported_by(from.origin) {
-                self.send_forgotten(from, retired);
-            }
+            self.send_forgotten(from, retired);
         }
         Ok(())
     }

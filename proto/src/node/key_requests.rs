@@ -14,8 +14,7 @@ use crate::id::Namespace;
 use crate::limits::{DIRECT_RECEIVERS_MAX, KEY_REQUEST_LIFETIME, KEY_REQUESTS_MAX};
 use crate::rng::mix;
 use crate::time::{Instant, Now};
-use crate::wire::bytes::Reader;
-use crate::wire::section::KeyRequestList;
+use crate::wire::section::{KeyRequestList, Section};
 
 #[derive(Debug, Default)]
 pub(super) struct KeyRequests {
@@ -107,13 +106,13 @@ impl Node {
         self.control.key_requests(to, &Vec::from_iter(entries));
     }
 
-    pub(super) fn read_key_requests(
+    pub(super) fn on_key_requests(
         &mut self,
         now: Now,
         from: PacketSource,
-        reader: &mut Reader<'_>,
+        section: &Section<'_>,
     ) -> Result<(), DropReason> {
-        let KeyRequestList(entries) = KeyRequestList::take(reader)?;
+        let KeyRequestList(entries) = KeyRequestList::take(section)?;
         if from.verification == Standing::Proven {
             for (name, seconds) in entries {
                 self.key_requests.merge(now.at, &name, Duration::from_secs(seconds.into()));

@@ -391,18 +391,18 @@ impl Node {
         self.control.directory(to, bytes)
     }
 
-    /// Sends a best-effort message of at most [`holding_bytes_max`](Self::holding_bytes_max) bytes
+    /// Sends a best-effort message of at most [`service_bytes_max`](Self::service_bytes_max) bytes
     /// to a peer's replicas.
     ///
     /// Returns `false` if the peer is not a live member or the send queue is full.
-    pub fn send_holding(&mut self, to: PeerId, bytes: &[u8]) -> bool {
-        let addr = self.spread.addr_of(to).filter(|_| bytes.len() <= self.holding_bytes_max(to));
+    pub fn send_service_message(&mut self, to: PeerId, bytes: &[u8]) -> bool {
+        let addr = self.spread.addr_of(to).filter(|_| bytes.len() <= self.service_bytes_max(to));
         addr.is_some_and(|addr| self.control.replica_message(addr, bytes))
     }
 
     /// Returns the largest replica message that the path to a peer can carry, in bytes.
     #[must_use]
-    pub fn holding_bytes_max(&self, to: PeerId) -> usize {
+    pub fn service_bytes_max(&self, to: PeerId) -> usize {
         let overhead = HEADER_BYTES + PRELUDE_BYTES + SECTION_HEADER_BYTES + self.gate.overhead();
         (self.spread.packet_bytes_to(to) - overhead) & !7
     }

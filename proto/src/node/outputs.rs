@@ -26,7 +26,7 @@ pub(super) struct Outputs {
 fn payload_bytes(output: &Output) -> usize {
     match output {
         Output::Apply(arrival) | Output::Issued(arrival) => arrival.body.bytes(),
-        Output::Directory(_, bytes) | Output::Holding(_, bytes) => bytes.len(),
+        Output::Directory(_, bytes) | Output::Service(_, bytes) => bytes.len(),
         Output::Flush(_) | Output::Member(_) | Output::Left(_) => 0,
     }
 }

@@ -21,8 +21,8 @@ use crate::wire::bytes::Reader;
 use crate::wire::packet::{self, HEADER_BYTES, Header};
 use crate::wire::seal::BodyBuffer;
 use crate::wire::section::{
-    self, Ack, BatchHead, Departures, Digest, Endings, Fragment, Head, Heads, KeyRequestList, Kind,
-    Pull, Pulled, Section, Summary, WholeBatch,
+    self, Ack, BatchHead, Digest, Endings, Fragment, Head, Heads, Kind, Pull, Pulled, Section,
+    Summary, WholeBatch,
 };
 
 /// Number of hello periods for which a multicast confirmation is valid, so that it survives two
@@ -121,14 +121,6 @@ impl Node {
         }
         let (mut skipped_section, mut response_wanted) = (false, false);
         loop {
-            while Departures::is_next(&reader) || KeyRequestList::is_next(&reader) {
-                let read = if Departures::is_next(&reader) {
-                    self.read_departures(now, sender, &mut reader)
-                } else {
-                    self.read_key_requests(now, sender, &mut reader)
-                };
-                read.inspect_err(|&reason| self.record_violation(now, &sender, reason))?;
-            }
             let read = section::next(&mut reader).and_then(|section| {
                 let Some(section) = section else { return Ok(false) };
                 if self.authorize(now, &mut sender, &header, &section)? {
@@ -201,11 +193,11 @@ impl Node {
                 Ok(())
             }
             Kind::Endings => self.on_endings(now, from, &Endings::take(section)?),
+            Kind::Departures => self.on_departures(now, from, section),
+            Kind::KeyRequests => self.on_key_requests(now, from, section),
             Kind::Digest => {
                 let digest = Digest::take(section)?;
-                let is_current = section.flags & Heads::RETIRES != 0;
-                self.retirements.note_support(from.origin, is_current);
-                if is_current && section.word != self.control.key_fingerprint {
+                if section.word != self.control.key_fingerprint {
                     self.trust.limits.check_heads(now.at, from.addr)?;
                     self.send_key_requests(now, from.addr);
                 }
@@ -219,7 +211,7 @@ impl Node {
                 Ok(())
             }
             Kind::Directory => Err(DropReason::BadSection),
-            Kind::Holding => self.on_holding(from, section),
+            Kind::Service => self.on_service(from, section),
             // From an unverified address, these may be replays of packets meant for another
             // receiver.
             Kind::Heard | Kind::Probe | Kind::Probed if from.verification != Standing::Proven => {
@@ -249,7 +241,7 @@ impl Node {
         }
     }
 
-    fn on_holding(&mut self, from: PacketSource, section: &Section<'_>) -> Result<(), DropReason> {
+    fn on_service(&mut self, from: PacketSource, section: &Section<'_>) -> Result<(), DropReason> {
         if from.verification != Standing::Proven || self.spread.addr_of(from.origin.peer).is_none()
         {
             return Ok(());
@@ -257,7 +249,7 @@ impl Node {
         if !self.outputs.has_capacity() {
             return Err(DropReason::Backlog);
         }
-        self.outputs.push(Output::Holding(from.origin, section.body.to_vec()));
+        self.outputs.push(Output::Service(from.origin, section.body.to_vec()));
         Ok(())
     }
 
@@ -400,12 +392,9 @@ impl Node {
             self.trust.limits.check_heads(now.at, from.addr)?;
             // From now on, no peer that relies on this one's proofs can overlook the joining peer.
             self.horizon.learn(from.origin, now.at);
-            self.retirements.note_support(from.origin, flags & Heads::RETIRES != 0);
             let start = self.control.len();
-            if flags & Heads::RETIRES != 0 {
-                self.send_departures(now, from.addr);
-                self.send_key_requests(now, from.addr);
-            }
+            self.send_departures(now, from.addr);
+            self.send_key_requests(now, from.addr);
             let extra_flags = if self.streams.joined() { 0 } else { Heads::FROM_JOINER };
             self.control.all_heads(from.addr, &self.streams, extra_flags, start);
         }

@@ -14,8 +14,7 @@ pub enum Route {
     Direct,
     /// A relay forwarded it (W-14).
     Relayed,
-    /// It was sent in response to a pull. A receiver knows this only if the sender marks its
-    /// responses, which release `b31bfee` does not.
+    /// It was sent in response to a pull.
     Repaired,
 }
 

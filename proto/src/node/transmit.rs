@@ -11,9 +11,9 @@ use super::{Node, Route};
 use crate::event::Purpose;
 use crate::key::KeyId;
 use crate::limits::{
-    DEPARTURES_MAX, DIRECTORY_BYTES_MAX, ENDINGS_MAX, HEADS_MAX, HOLDING_BYTES_LEAST,
-    LISTING_ENTRIES_MAX, NAMESPACE_BYTES_MAX, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE,
-    PULL_RANGES_MAX, SUMMARY_WIRE_BYTES_LEAST, SUMMARY_WIRE_BYTES_MAX, SWIM_BYTES_MAX,
+    DEPARTURES_MAX, DIRECTORY_BYTES_MAX, ENDINGS_MAX, HEADS_MAX, LISTING_ENTRIES_MAX,
+    NAMESPACE_BYTES_MAX, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE, PULL_RANGES_MAX, SERVICE_BYTES_MIN,
+    SUMMARY_WIRE_BYTES_LEAST, SUMMARY_WIRE_BYTES_MAX, SWIM_BYTES_MAX,
 };
 use crate::spread::{Destination, Job};
 use crate::time::{Instant, Now};
@@ -46,7 +46,7 @@ const _: () = assert!(
         && ENDINGS_MAX * 24 <= CONTENT_BYTES_MIN
         && 8 + LISTING_ENTRIES_MAX * 24 <= CONTENT_BYTES_MIN
         && DIRECTORY_BYTES_MAX <= CONTENT_BYTES_MIN
-        && HOLDING_BYTES_LEAST <= CONTENT_BYTES_MIN
+        && SERVICE_BYTES_MIN <= CONTENT_BYTES_MIN
         && SWIM_BYTES_MAX <= CONTENT_BYTES_MIN
 );
 
@@ -294,7 +294,7 @@ fn purpose(section: &[u8]) -> Purpose {
         }
         Some(Kind::Swim | Kind::Hello) => Purpose::Membership,
         Some(Kind::Probe | Kind::Probed) => Purpose::Path,
-        Some(Kind::Holding) => Purpose::Holding,
+        Some(Kind::Service) => Purpose::Service,
         _ => Purpose::Other,
     }
 }

@@ -189,8 +189,7 @@ pub(crate) fn put_note((run, has_values): (usize, bool), note: &Note, out: &mut 
         put(PART_REGION, region.as_str().as_bytes());
     }
     match &note.regions {
-        // A gateway of `b31bfee` would send the values to any neighbour that could relay them. It
-        // reads only the first part, which tells it that they stay in its region.
+        // A reader that skips the second part keeps the values in their region (W-10).
         Some(regions) if has_values => {
             put(PART_REGIONS, &[]);
             put(PART_VALUE_REGIONS, &join_names(regions));

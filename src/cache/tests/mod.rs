@@ -12,9 +12,11 @@ use weft_proto::limits::KEY_BYTES_MAX;
 use weft_proto::shards::{ShardSet, Touched, shard_of};
 use weft_proto::wire::record::RecordKind;
 
-use crate::ops::{NamespaceOrCache, Target};
+use crate::cache::{TransactionError, Written};
+use crate::ops::{AckError, NamespaceOrCache, Target};
 use crate::publish::{Outgoing, PublishQueue, Publisher};
 use crate::registry::{AnyCache, Invalidation, Record, Registry};
+use crate::types::{CodecError, KeyTooLong, NAMESPACES_MAX, NamespaceError, PolicyError};
 use crate::*;
 
 mod adaptive_ttl;

@@ -17,7 +17,7 @@ use weft_proto::time::Instant;
 use super::spans::SpanFetch;
 use super::twigs::TwigFetch;
 use crate::replicated::causal_context::{CausalContext, Dot};
-use crate::replicated::context_message::{ContextPage, READS_SPANS};
+use crate::replicated::context_message::ContextPage;
 use crate::replicated::doubtful::Doubtful;
 use crate::replicated::entry::{Entry, is_same_value};
 use crate::replicated::expiry::after;
@@ -33,8 +33,6 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// The number of consecutive unanswered requests after which the round is abandoned, so that
 /// another replica can be tried.
 const ATTEMPTS_MAX: u32 = 12;
-/// After this many, a round fetches whole leaves, in case the responder has no twigs.
-const TWIG_ATTEMPTS_MAX: u32 = 8;
 /// The memory limit for fragment reassembly is the larger of this and the namespace's size limit.
 /// Beyond it, the buffers with the highest hashes are dropped and fetched again later.
 const REASSEMBLY_BYTES_MIN: usize = 8 << 20;
@@ -46,8 +44,8 @@ const SEND_TIMES_MAX: usize = 16;
 /// The stage of a round, which determines the next request.
 #[derive(Debug)]
 enum Stage {
-    /// Fetching the remote causal context. A plain listing continues after the given record.
-    Context(Option<Dot>),
+    /// Fetching the remote causal context.
+    Context,
     /// Fetching the group fingerprints (`None`), and then the leaf fingerprints of the groups that
     /// differ (a bitmap of those still outstanding).
     Fingerprints(Option<u64>),
@@ -160,7 +158,7 @@ impl Round {
             remote_context: CausalContext::default(),
             spans: SpanFetch::new(),
             doubtful: Doubtful::default(),
-            stage: Stage::Context(None),
+            stage: Stage::Context,
             covered: RangeSet::new(),
             scope: None,
             verifying: None,
@@ -247,18 +245,17 @@ impl Round {
         if self.compares_twigs && matches!(self.stage, Stage::Fingerprints(Some(0))) {
             self.stage = Stage::Twigs(TwigFetch::new(&self.covered, &self.checked_leaves));
         }
-        if matches!(&self.stage, Stage::Twigs(twigs) if twigs.is_done() || self.attempts > TWIG_ATTEMPTS_MAX)
+        if matches!(&self.stage, Stage::Twigs(twigs) if twigs.is_done())
             || matches!(self.stage, Stage::Fingerprints(groups) if groups == Some(0) || is_empty)
             || matches!(self.stage, Stage::Fingerprints(_)) && self.scope.is_some()
         {
             self.stage = Stage::Entries;
         }
         match &mut self.stage {
-            Stage::Context(None) => Ok(match self.spans.query(self.attempts > 1) {
+            Stage::Context => Ok(match self.spans.query(self.attempts > 1) {
                 Some(query) => Message::SpanRequest { round, instance, query },
-                None => Message::ContextRequest { round, instance: READS_SPANS, after: None },
+                None => Message::ContextRequest { round },
             }),
-            Stage::Context(after) => Ok(Message::ContextRequest { round, instance, after: *after }),
             Stage::Fingerprints(groups) => Ok(Message::FingerprintRequest {
                 round,
                 instance,
@@ -315,24 +312,13 @@ impl Round {
         page: ContextPage,
         local: &CausalContext,
     ) -> bool {
-        let Stage::Context(after) = &mut self.stage else { return false };
-        let is_complete = match page {
-            ContextPage::Plain { is_last, ranges } => {
-                // A release without spans has no twigs either.
-                self.compares_twigs = false;
-                let last = ranges.last().map(|&(origin, lo, _)| Dot { origin, seq: lo });
-                ranges.into_iter().for_each(|range| self.remote_context.insert(range));
-                let is_new = is_last || last > *after;
-                *after = last.max(*after);
-                is_new.then_some(is_last)
-            }
-            ContextPage::Span { step, floor, content } => {
-                // The responder may prune between two responses.
-                self.remote_context.floor.merge(floor);
-                self.spans.handle((self.number, step), content, (local, &mut self.remote_context))
-            }
-        };
-        match is_complete {
+        if self.has_context() {
+            return false;
+        }
+        // The responder may prune between two responses.
+        self.remote_context.floor.merge(page.floor);
+        let contexts = (local, &mut self.remote_context);
+        match self.spans.handle((self.number, page.step), page.content, contexts) {
             Some(true) => self.stage = Stage::Fingerprints(None),
             Some(false) => {}
             None => return false, // a duplicate response
@@ -343,7 +329,7 @@ impl Round {
 
     /// Returns whether the remote causal context is complete.
     pub(in crate::replicated) const fn has_context(&self) -> bool {
-        !matches!(self.stage, Stage::Context(_))
+        !matches!(self.stage, Stage::Context)
     }
 
     /// Handles a fingerprint response. Returns whether to send the next request, which is the case

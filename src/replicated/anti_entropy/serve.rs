@@ -1,14 +1,11 @@
 //! The responding side of anti-entropy: serves a replica's contents in packet-sized messages.
 
-use weft_proto::wire::value::RecordRanges;
-
 use super::{round, spans};
 use crate::replicated::causal_context::CausalContext;
-use crate::replicated::context_message::{ContextPage, READS_SPANS, SPAN_HEADER_BYTES};
+use crate::replicated::context_message::SPAN_HEADER_BYTES;
 use crate::replicated::entry::Entry;
 use crate::replicated::message::{
-    CONTEXT_HEADER_BYTES, ENTRIES_HEADER_BYTES, FINGERPRINTS_PER_MESSAGE, Message, ResponseHeader,
-    encoded_len, put_entry,
+    ENTRIES_HEADER_BYTES, FINGERPRINTS_PER_MESSAGE, Message, ResponseHeader, encoded_len, put_entry,
 };
 use crate::replicated::namespace::ReplicaShared;
 use crate::replicated::storage::Storage;
@@ -28,18 +25,9 @@ pub(in crate::replicated) fn causal_context(
     bytes_max: usize,
 ) -> Option<Message> {
     let (round, page) = match *request {
-        Message::ContextRequest { round, instance: READS_SPANS, after: None } => {
-            (round, spans::opening(context, round))
-        }
+        Message::ContextRequest { round } => (round, spans::opening(context, round)),
         Message::SpanRequest { round, ref query, .. } => {
             (round, spans::respond(context, round, query, bytes_max - SPAN_HEADER_BYTES))
-        }
-        Message::ContextRequest { round, after, .. } => {
-            let ranges_max = (bytes_max - CONTEXT_HEADER_BYTES) / RecordRanges::RANGE_BYTES;
-            let mut ranges: Vec<_> = context.ranges_after(after).take(ranges_max + 1).collect();
-            let is_last = ranges.len() <= ranges_max;
-            ranges.truncate(ranges_max);
-            (round, ContextPage::Plain { is_last, ranges })
         }
         _ => return None,
     };

@@ -90,7 +90,7 @@ pub(in crate::replicated) fn opening(context: &CausalContext, round: u32) -> Con
     } else {
         SpanContent::Parts(vec![summarize(round, Dot::ALL.start, &ranges)])
     };
-    ContextPage::Span { step: 0, floor: context.floor, content }
+    ContextPage { step: 0, floor: context.floor, content }
 }
 
 /// Returns the response to `query`, whose ranges or parts take at most `bytes_max`.
@@ -116,7 +116,7 @@ pub(in crate::replicated) fn respond(
         parts[0].start = query.span.start;
         SpanContent::Parts(parts)
     };
-    ContextPage::Span { step: query.step, floor: context.floor, content }
+    ContextPage { step: query.step, floor: context.floor, content }
 }
 
 /// The fingerprint leaves out when writers were drained, which each replica notices by itself.
@@ -159,7 +159,8 @@ mod tests {
                 }
             }
             let (mut fetch, mut page) = (SpanFetch::new(), opening(&remote, 7));
-            while let ContextPage::Span { step, content, .. } = page.clone() {
+            loop {
+                let ContextPage { step, content, .. } = page.clone();
                 let (round, instance, highest_version, cleared_version) = (7, 1, 1, 0);
                 let response = Message::ContextResponse {
                     round, instance, highest_version, cleared_version, page,
@@ -172,7 +173,7 @@ mod tests {
                 let Some(query) = fetch.query(false) else { break };
                 page = respond(&remote, round, &query, 340);
             }
-            prop_assert!(fetched.ranges_after(None).eq(remote.ranges_after(None)));
+            prop_assert!(fetched.ranges().eq(remote.ranges()));
         }
     }
 }

@@ -79,7 +79,7 @@ impl Replica {
         let Some(round) = &mut self.round else { return };
         let responder = round.responder.peer;
         let is_done = match round.next_request(now, is_empty) {
-            Ok(request) => return self.send(node, responder, &self.downgrade(request), now),
+            Ok(request) => return self.send(node, responder, &request, now),
             Err(is_done) => is_done,
         };
         self.wake_at = now;
@@ -216,13 +216,10 @@ impl Replica {
     /// next request.
     fn handle_context(&mut self, page: ContextPage) -> bool {
         let Some(round) = &mut self.round else { return false };
-        if let Some(member) = self.members.get_mut(&round.responder.peer) {
-            member.ignores_floor = matches!(page, ContextPage::Plain { .. });
-        }
         let is_new = round.handle_context(page, &self.context);
         if Bug::OverstatesRemoteContext.is(self.bugs) && is_new && round.has_context() {
             // As if the responder applied eight records of each stream during the round.
-            for (origin, lo, hi) in Vec::from_iter(round.remote_context.ranges_after(None)) {
+            for (origin, lo, hi) in Vec::from_iter(round.remote_context.ranges()) {
                 round.remote_context.insert((origin, lo, hi + 8));
             }
         }
@@ -325,7 +322,7 @@ fn has_missed_records(
     context: &CausalContext,
     remote_context: &CausalContext,
 ) -> bool {
-    let mut unseen = remote_context.ranges_after(None).filter_map(|range| context.first_gap(range));
+    let mut unseen = remote_context.ranges().filter_map(|range| context.first_gap(range));
     // The other replica no longer lists the records of the writers that it has pruned.
     remote_context.floor.version > context.floor.version
         || unseen.any(|dot| !will_arrive(node, dot))

@@ -138,14 +138,11 @@ impl Replica {
     }
 
     /// Returns whether this replica may store records that are limited to `regions`, or to none.
-    /// They are empty if a peer of `b31bfee` has dropped their names.
     pub(in crate::replicated) fn check_regions(&self, regions: Option<&[Label]>) -> bool {
         let Some(regions) = regions else {
             return self.shared.residency.is_none() || Bug::IgnoresOtherLists.is(self.bugs);
         };
-        let is_same = |own: &Residency| {
-            regions.is_empty() || own.names().eq(regions.iter().map(Label::as_str))
-        };
+        let is_same = |own: &Residency| own.names().eq(regions.iter().map(Label::as_str));
         let is_same = self.shared.residency.as_ref().is_some_and(is_same)
             || Bug::IgnoresOtherLists.is(self.bugs);
         if !is_same {

@@ -1,21 +1,19 @@
 //! Announces a replica, and answers the messages of the others.
 
 use weft_proto::id::{Origin, PeerId};
-use weft_proto::limits::HOLDING_BYTES_LEAST;
+use weft_proto::limits::SERVICE_BYTES_MIN;
 use weft_proto::node::Node;
 use weft_proto::time::Instant;
 
 use super::{Replica, Role};
-use crate::bugs::Bug;
 use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::anti_entropy::serve::{self, RESPONSE_BYTES_MAX};
 use crate::replicated::anti_entropy::twigs;
-use crate::replicated::context_message::READS_SPANS;
 use crate::replicated::message::{Announcement, Message};
 
 impl Replica {
     pub(super) fn send(&self, node: &mut Node, to: PeerId, message: &Message, now: Instant) {
-        node.send_holding(to, &message.encode(self.shared.name.as_str(), now.as_nanos()));
+        node.send_service_message(to, &message.encode(self.shared.name.as_str(), now.as_nanos()));
     }
 
     /// Tells a member that this peer is a replica.
@@ -71,8 +69,7 @@ impl Replica {
             _ => {}
         }
         match message {
-            Message::ContextRequest { round, instance, after: Some(_) }
-            | Message::SpanRequest { round, instance, .. }
+            Message::SpanRequest { round, instance, .. }
             | Message::FingerprintRequest { round, instance, .. }
             | Message::TwigRequest { round, instance, .. }
             | Message::EntriesRequest { round, instance, .. }
@@ -86,19 +83,20 @@ impl Replica {
             Message::Patches { accepts } => member.accepts_patches = accepts,
             Message::NotReplica => {
                 (member.role, member.mismatch) = (Role::NotReplica, None);
-                (member.limit, member.name_if_larger, member.ignores_floor) = (0, None, false);
+                member.limit = 0;
+                member.name_if_larger = None;
                 (member.doubtful, member.doubt_warning) = Default::default();
                 self.publish_findings();
                 self.end_round(from.peer);
                 self.store_replica_count();
                 self.wake_at = now;
             }
-            Message::ContextRequest { instance, .. } => {
-                (member.pinned, member.ignores_floor) = (None, instance != READS_SPANS);
-                self.serve_context(node, from.peer, message, now);
+            Message::ContextRequest { .. } => {
+                member.pinned = None;
+                self.serve_context(node, from.peer, &message, now);
                 self.announce_patches(node, from.peer, now);
             }
-            Message::SpanRequest { .. } => self.serve_context(node, from.peer, message, now),
+            Message::SpanRequest { .. } => self.serve_context(node, from.peer, &message, now),
             Message::FingerprintRequest { round, groups, .. } => {
                 self.expire(now);
                 for message in serve::fingerprints(&self.shared.storage, round, groups) {
@@ -120,9 +118,9 @@ impl Replica {
             Message::EntriesRequest {
                 round, request_id, small_packets, offset, hashes, ..
             } => {
-                let path_bytes_max = node.holding_bytes_max(from.peer);
+                let path_bytes_max = node.service_bytes_max(from.peer);
                 let packet_bytes = if small_packets {
-                    HOLDING_BYTES_LEAST.min(path_bytes_max)
+                    SERVICE_BYTES_MIN.min(path_bytes_max)
                 } else {
                     path_bytes_max
                 };
@@ -152,29 +150,19 @@ impl Replica {
         }
     }
 
-    fn serve_context(&self, node: &mut Node, to: PeerId, request: Message, now: Instant) {
-        let packet_bytes = match &request {
+    fn serve_context(&self, node: &mut Node, to: PeerId, request: &Message, now: Instant) {
+        let packet_bytes = match request {
             Message::SpanRequest { query, .. } if !query.small_packets => {
-                node.holding_bytes_max(to).max(HOLDING_BYTES_LEAST)
+                node.service_bytes_max(to).max(SERVICE_BYTES_MIN)
             }
-            _ => HOLDING_BYTES_LEAST,
+            _ => SERVICE_BYTES_MIN,
         };
         let bytes_max = packet_bytes - self.shared.name.as_str().len();
         let versions = (self.highest_version, self.shared.storage.cleared_version());
-        let (source, request) = ((&self.context, self.instance), self.downgrade(request));
-        if let Some(response) = serve::causal_context(source, &request, versions, bytes_max) {
+        let source = (&self.context, self.instance);
+        if let Some(response) = serve::causal_context(source, request, versions, bytes_max) {
             self.send(node, to, &response, now);
         }
-    }
-
-    /// Returns a request unchanged, unless this replica simulates an earlier release.
-    pub(super) fn downgrade(&self, mut request: Message) -> Message {
-        if let Message::ContextRequest { instance, after: None, .. } = &mut request
-            && Bug::SendsPlainContexts.is(self.bugs)
-        {
-            *instance = 0;
-        }
-        request
     }
 
     fn handle_announcement(

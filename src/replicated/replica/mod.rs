@@ -78,8 +78,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to probe other unsynchronized replicas. They announce it when they become
 /// synchronized, so probing only makes up for a lost announcement.
 const SYNCING_PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// A member that ignores this many probes is assumed not to be a replica. It may run a release
-/// without replicated namespaces.
+/// A member that ignores this many probes is assumed not to be a replica.
 const PROBES_MAX: u32 = 15;
 /// The interval between periodic anti-entropy rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
@@ -128,8 +127,6 @@ struct MemberState {
     /// How the member's schema differs, if it does.
     mismatch: Option<Mismatch>,
     last_write: Option<LastWrite>,
-    /// Whether the member runs a release that knows nothing of pruned writers.
-    ignores_floor: bool,
     accepts_patches: bool,
     /// What the last round with the member found, and the text of the finding for it.
     doubtful: Doubtful,
@@ -534,7 +531,6 @@ impl Replica {
                     name_if_larger: None,
                     mismatch: None,
                     last_write: None,
-                    ignores_floor: false,
                     accepts_patches: false,
                     doubtful: Doubtful::default(),
                     doubt_warning: None,

@@ -24,7 +24,7 @@ const REFUSAL: Duration = Duration::from_secs(10);
 impl Replica {
     /// Tells a member whether to send patches.
     pub(super) fn announce_patches(&self, node: &mut Node, to: PeerId, now: Instant) {
-        if self.is_ordered && !Bug::SendsPlainContexts.is(self.bugs) {
+        if self.is_ordered {
             let accepts = self.lifecycle.is_synced() && now >= self.refuses_patches_until;
             self.send(node, to, &Message::Patches { accepts }, now);
         }

@@ -24,8 +24,7 @@ const ENTRIES_PER_STEP: usize = 4_096;
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
 /// Sweeps begin once the context has this fraction of the retained writers.
 const SWEPT_FROM_DIVISOR: usize = 8;
-/// This multiple of the retained writers is reported. It is also where releases up to `fc357ba`
-/// evict writers, so waiting for their upgrade gains nothing beyond it.
+/// This multiple of the retained writers is reported.
 const EXCESS_FACTOR: usize = 4;
 /// The number of shares of one value that is reported. Reading the value decodes them all.
 const SHARES_REPORTED: usize = 1_024;
@@ -114,7 +113,6 @@ impl Replica {
 
     /// Starts or continues a sweep, if that is due.
     pub(super) fn drive_pruning(&mut self, node: &Node, now: Now) {
-        // A member's release is unknown until a round with it has run.
         let is_ready = self.lifecycle.is_synced() && !self.may_lack_values();
         let Pruning { retention, sweep, next_at, reached } = &mut self.pruning;
         let is_needed = self.context.writer_count() > retention.writers / SWEPT_FROM_DIVISOR
@@ -160,12 +158,8 @@ impl Replica {
         });
         let (retention, drained_at) = (self.pruning.retention, self.context.drained_versions());
         let excess = EXCESS_FACTOR * retention.writers;
-        let awaits_upgrade = self.members.values().any(|member| member.ignores_floor)
-            || Bug::SendsPlainContexts.is(self.bugs);
         // Provisional versions say nothing about age.
-        let must_wait = self.is_provisional()
-            || self.highest_version < ORDINARY_VERSION_MIN
-            || awaits_upgrade && drained_at.len() <= excess;
+        let must_wait = self.is_provisional() || self.highest_version < ORDINARY_VERSION_MIN;
         self.context.awaits_pruning = !must_wait && drained_at.len() > retention.writers;
         let present = self.highest_version.max(now.wall.as_millis() << VERSION_SHIFT);
         let (cutoff, is_pruned_early) =

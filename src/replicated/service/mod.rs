@@ -483,7 +483,10 @@ impl ReplicaService {
         let Ok((name, message)) = Message::decode(bytes, now.as_nanos()) else { return };
         if self.replicas.get(name).is_none_or(|replica| replica.lifecycle.is_refused()) {
             if message.is_request() {
-                node.send_holding(from.peer, &Message::NotReplica.encode(name, now.as_nanos()));
+                node.send_service_message(
+                    from.peer,
+                    &Message::NotReplica.encode(name, now.as_nanos()),
+                );
             }
             return;
         }

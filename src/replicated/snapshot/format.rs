@@ -1,15 +1,13 @@
 //! The format of a replica's snapshot file.
 //!
 //! The first byte of each [block](crate::snapshot::blocks) is its type: 0 header, 1 ranges of the
-//! causal context, 2 entries in wire format, 3 trailer. Version 4 replaces type 1 with type 4: the
-//! context's floor, and ranges as in kind 23 of W-70.
+//! causal context, 2 entries in wire format, 3 trailer. From version 4 on, a pruned context has
+//! type 4 instead: its floor, and ranges as in kind 23 of W-70.
 //!
 //! Version 5 allows further *sections* after the trailer, each with the same blocks. Blocks of type
 //! 5 follow such a section's header. They give its time since the first section, in nanoseconds on
 //! the monotonic clock, and then the hashes whose entries it replaces, all as `u64`. The header and
 //! context of the last section apply.
-//!
-//! Earlier releases refuse later versions, so a file gets the earliest version that can hold it.
 
 use std::io;
 use std::time::Duration;
@@ -33,7 +31,6 @@ pub(super) const FORMAT: Format = Format {
     version: 5,
     oldest_version: 3,
 };
-pub(super) const PRUNED_VERSION: u8 = 4;
 
 /// The first block of a section. It ends with the schema: the names of the codec and merge function.
 pub(super) struct Header {

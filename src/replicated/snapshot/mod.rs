@@ -114,8 +114,8 @@ impl Snapshot {
         Ok(count)
     }
 
-    /// Rewrites `path` if this replica's last save appended changes, which releases before 0.1.1
-    /// cannot read.
+    /// Rewrites `path` if this replica's last save appended changes, so that the file holds each
+    /// value once.
     ///
     /// # Errors
     ///

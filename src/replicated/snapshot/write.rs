@@ -4,12 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use weft_proto::wire::bytes::Write as _;
-use weft_proto::wire::value::{RecordRanges, Tags};
+use weft_proto::wire::value::RecordRanges;
 
 use super::Snapshot;
-use super::format::{
-    CONTEXT, ENTRIES, FORMAT, Header, PRUNED_CONTEXT, PRUNED_VERSION, REPLACED, read_clocks,
-};
+use super::format::{CONTEXT, ENTRIES, FORMAT, Header, PRUNED_CONTEXT, REPLACED, read_clocks};
 use crate::registry::Registry;
 use crate::replicated::causal_context::Dot;
 use crate::replicated::context_message::put_writer_range;
@@ -17,8 +15,7 @@ use crate::replicated::entry::Entry;
 use crate::replicated::message::put_entry;
 use crate::replicated::namespace::ReplicaShared;
 use crate::replicated::storage::Changed;
-use crate::reserved::is_later_redis_tag;
-use crate::snapshot::{BLOCK_BYTES, Format, Trailer, put_block};
+use crate::snapshot::{BLOCK_BYTES, Trailer, put_block};
 
 /// Live entries are taken in groups, because no lock may be held while writing.
 const GROUP: usize = 64;
@@ -54,10 +51,9 @@ impl Section<'_> {
     pub(super) fn write_all(&self, file: &mut impl io::Write) -> io::Result<u64> {
         file.write_all(FORMAT.magic)?;
         self.write_header(file)?;
-        let version = self.write_context(file)?;
-        let (count, has_packed) = self.write_entries(file, None)?;
-        let format = if has_packed { FORMAT } else { Format { version, ..FORMAT } };
-        self.put(file, &Trailer::encode(&format, count, &self.snapshot.owner))?;
+        self.write_context(file)?;
+        let count = self.write_entries(file, None)?;
+        self.put(file, &Trailer::encode(&FORMAT, count, &self.snapshot.owner))?;
         Ok(count)
     }
 
@@ -78,7 +74,7 @@ impl Section<'_> {
             self.put(file, &block)?;
         }
         self.write_context(file)?;
-        let (count, _) = self.write_entries(file, Some(&changed))?;
+        let count = self.write_entries(file, Some(&changed))?;
         Ok(Trailer::encode(&FORMAT, count, &self.snapshot.owner))
     }
 
@@ -98,15 +94,11 @@ impl Section<'_> {
         self.put(file, &header.encode(&guard.shared.schema))
     }
 
-    /// Writes all entries, or those of some sorted hashes. Returns their number, and whether any has
-    /// the [tag](is_later_redis_tag) that needs the latest format.
-    fn write_entries(
-        &self,
-        file: &mut impl io::Write,
-        only: Option<&[u64]>,
-    ) -> io::Result<(u64, bool)> {
+    /// Writes all entries, or those of some sorted hashes. Returns their number.
+    fn write_entries(&self, file: &mut impl io::Write, only: Option<&[u64]>) -> io::Result<u64> {
         let &Moment { now, cleared_version, .. } = self.moment;
-        let (mut count, mut has_packed, mut block) = (0, false, vec![ENTRIES]);
+        let mut count = 0;
+        let mut block = vec![ENTRIES];
         let (mut entries, mut next, mut has_more) = (Vec::new(), Some(0), true);
         while has_more {
             let mut bytes = 0;
@@ -128,14 +120,12 @@ impl Section<'_> {
                     block.truncate(1);
                 }
                 put_entry(&mut block, &entry, now);
-                let tags = Tags::read(entry.content().tags).unwrap_or_default();
-                has_packed |= tags.iter().any(is_later_redis_tag);
                 count += 1;
             }
             self.put(file, &block)?;
             block.truncate(1);
         }
-        Ok((count, has_packed))
+        Ok(count)
     }
 
     fn read_cut(&self, only: Option<&[u64]>, found: &mut Vec<Entry>) -> io::Result<bool> {
@@ -167,8 +157,8 @@ impl Section<'_> {
         last.checked_add(1)
     }
 
-    /// Writes the causal context in the earliest format that can hold it, and returns its version.
-    fn write_context(&self, file: &mut impl io::Write) -> io::Result<u8> {
+    /// Writes the causal context, with its floor if it has been pruned.
+    fn write_context(&self, file: &mut impl io::Write) -> io::Result<()> {
         let context = &self.snapshot.state.context;
         let is_pruned = context.is_pruned();
         let mut block = vec![if is_pruned { PRUNED_CONTEXT } else { CONTEXT }];
@@ -187,7 +177,6 @@ impl Section<'_> {
                 block.truncate(prefix_len);
             }
         }
-        self.put(file, &block)?;
-        Ok(if is_pruned { PRUNED_VERSION } else { FORMAT.oldest_version })
+        self.put(file, &block)
     }
 }

@@ -82,18 +82,6 @@ fn publish_with_note(world: &mut World, value: &[u8], note: Option<Note>) {
 }
 
 #[test]
-fn limited_value_whose_record_lost_its_regions_is_recovered() {
-    let mut world = run_scenario(false, RegionConfig::default());
-    // The record as a peer of `b31bfee` encodes it again, without the part that it does not know.
-    let note = Note { regions: Some([].into()), ..Note::default() };
-    publish_with_note(&mut world, b"compacted", Some(note));
-    world.change_vault((EU, WRITER), None);
-    world.poll_writes();
-    world.run_for(3 * SECOND);
-    assert_eq!(value_counts(&world), [0, 5, 5]);
-}
-
-#[test]
 fn limited_value_written_without_the_list_reaches_no_unlisted_region() {
     let mut world = run_scenario(false, RegionConfig::default());
     publish_with_note(&mut world, residency::MARKER, None);

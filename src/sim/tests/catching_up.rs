@@ -59,8 +59,6 @@ fn restart_fetches_about_what_it_missed() {
         let (is_equal, bytes) = restart(loss, None);
         assert!(is_equal && bytes < bytes_max, "{bytes} bytes with a loss of {loss}");
     }
-    let (is_equal, bytes) = restart(0.0, Some(Bug::SendsPlainContexts));
-    assert!(is_equal && bytes > 2 * bytes_max, "an earlier release fetches leaves: {bytes} bytes");
     assert!(!restart(0.0, Some(Bug::TrustsTwigs)).0);
 }
 

@@ -25,7 +25,7 @@ fn peer_sends_nothing_for_a_namespace_after_its_last_handle_is_dropped() {
     let traffic = |sim: &mut Sim| {
         let sent = |sim: &Sim| {
             let node = sim.node(a);
-            (node.records_issued(), node.stats().control_packets[Purpose::Holding as usize])
+            (node.records_issued(), node.stats().control_packets[Purpose::Service as usize])
         };
         let before = sent(sim);
         for round in 0..20 {

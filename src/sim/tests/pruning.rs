@@ -223,20 +223,6 @@ fn provisional_write_of_a_lone_starter_is_not_doubtful() {
     assert_eq!(keys(&stable), ["new"]);
 }
 
-#[test]
-fn pruning_waits_for_the_last_replica_of_an_earlier_release() {
-    let mut fleet = Fleet::new(1, None);
-    let (stable, _carts) = fleet.start(None);
-    fleet.bug = Some(Bug::SendsPlainContexts);
-    let (released, _copy) = fleet.start(None);
-    fleet.bug = None;
-    fleet.age();
-    assert_eq!(fleet.sim.context_writers(stable), 3 * WRITERS);
-    fleet.sim.leave(released);
-    fleet.sim.run_for(AGE);
-    assert!(fleet.sim.context_writers(stable) <= WRITERS + 1);
-}
-
 #[cfg(feature = "regions")]
 #[test]
 #[ignore = "slow; run by scripts/test-sweeps.sh"]

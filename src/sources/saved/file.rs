@@ -15,8 +15,6 @@ use crate::log;
 use crate::snapshot::atomic_file;
 use crate::sources::{Entries, merge};
 
-/// Log filters may name this path, which releases have used.
-const LOG_TARGET: &str = "weft::run::saved_sources::file";
 const MAGIC: &[u8] = b"weft sources 1\n";
 /// About twice the size of a full roster with the longest labels.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -76,7 +74,6 @@ impl SourceFile {
         fs::rename(&self.path, &kept)?;
         let kept = kept.display().to_string();
         log::warn!(
-            target: LOG_TARGET,
             "the list of sources is damaged, and was renamed to {kept}; check that each source has \
              a follower"
         );
@@ -109,7 +106,7 @@ impl SourceFile {
              the free space, or a restart of all peers may hide a missing follower",
             self.path.display()
         );
-        log::warn!(target: LOG_TARGET, "{warning}");
+        log::warn!("{warning}");
     }
 }
 

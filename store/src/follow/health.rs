@@ -40,7 +40,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const PUBLISHERS_MAX: usize = 64;
 
 /// The namespace of the messages between followers. A key is a publisher's ID, a nonce and
-/// optionally a feed's ID, which releases up to 0.1.2 ignore.
+/// optionally a feed's ID.
 const MESSAGE_NAMESPACE: &str = "weft-followers";
 const REQUEST: &[u8] = b"listening?";
 const RESPONSE: &[u8] = b"listening";

@@ -17,7 +17,7 @@ use weft::status::Member;
 use super::ChannelName;
 use super::election::Heartbeat;
 
-/// The position of the hash among a heartbeat's fields. Releases up to 0.1.1 ignore it.
+/// The position of the hash among a heartbeat's fields.
 const MARK_FIELD: usize = 4;
 
 pub(super) struct Witness<'a> {
@@ -42,8 +42,7 @@ impl<'a> Witness<'a> {
         heartbeat.encode() + &own.map(|own| format!(" {}", self.mark_of(&own))).unwrap_or_default()
     }
 
-    /// Returns whether a heartbeat counts. Those of releases up to 0.1.1 and of standalone meshes
-    /// have no hash, and always do.
+    /// Returns whether a heartbeat counts. Those of standalone meshes have no hash, and always do.
     pub(super) fn counts(&self, text: &str) -> bool {
         text.split(' ').nth(MARK_FIELD).is_none_or(|mark| {
             self.mesh.members().iter().any(|it| it.state.is_live() && self.mark_of(it) == mark)

@@ -275,15 +275,10 @@ impl Voter {
         Err(reason)
     }
 
-    /// Returns the group as other peers should see it. Releases up to `fc357ba` give up their own
-    /// group as soon as any voter names it as an ancestor.
+    /// Returns the group as other peers should see it. A recovered one stays hidden until the voter
+    /// has checked that no group is working, because it would supersede that one.
     fn announced_group(&self) -> Option<Group> {
-        let group = self.identity.group.clone()?;
-        match self.phase {
-            Phase::Recovered { .. } => None,
-            Phase::Stopped(_) => Some(Group { ancestors: Vec::new(), ..group }),
-            Phase::Forming(_) | Phase::Running(_) => Some(group),
-        }
+        self.identity.group.clone().filter(|_| !matches!(self.phase, Phase::Recovered { .. }))
     }
 
     /// Joins a group for good. A founder begins with the first state, and another voter without one.

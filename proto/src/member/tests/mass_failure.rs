@@ -10,14 +10,13 @@ use crate::member::MemberEvent;
 #[derive(Clone, Copy, Debug)]
 enum Detector {
     RollCalls,
-    /// Probes only one member at a time, like released peers.
+    /// Probes only one member at a time.
     Sequential,
     /// Has the injected bug.
     Trusting,
 }
 
 fn set_detector(mesh: &mut Mesh, peer: usize, detector: Detector) {
-    mesh.peers[peer].is_released = matches!(detector, Detector::Sequential);
     let roll_calls = &mut mesh.peers[peer].machine.roll_calls;
     match detector {
         Detector::RollCalls => {}

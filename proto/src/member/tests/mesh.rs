@@ -36,8 +36,6 @@ pub(super) struct Peer {
     pub(super) events: Vec<(Instant, MemberEvent)>,
     pub(super) sent_packets: u64,
     pub(super) sent_bytes: u64,
-    /// Whether the peer passes the probes of roll calls to foca, as released peers do.
-    pub(super) is_released: bool,
     socket_buffer: Vec<InFlight>,
 }
 
@@ -134,7 +132,6 @@ impl Mesh {
             events: Vec::new(),
             sent_packets: 0,
             sent_bytes: 0,
-            is_released: false,
             socket_buffer: Vec::new(),
         });
         self.peers.len() - 1
@@ -218,13 +215,6 @@ impl Mesh {
                 let hello =
                     Hello::decode(&packet.bytes).expect("simulated peers send valid hellos");
                 self.with(to, |m, now| m.handle_hello(now, hello, from, packet.multicast));
-            }
-            ProcessState::Running if self.peers[to].is_released && packet.is_roll_call() => {
-                self.with(to, |machine, now| {
-                    let result = machine.foca.handle_data(&packet.bytes, &mut machine.outbox);
-                    result.expect("foca accepts the probe");
-                    machine.drain_outbox(now);
-                });
             }
             ProcessState::Running => {
                 // Rejections are expected, for example for duplicate names.

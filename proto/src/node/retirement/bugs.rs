@@ -4,9 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RetirementBug {
-    /// The peer neither reads nor publishes retirements, like the releases up to `fc357ba`.
-    Unsupported,
-    /// The peer publishes no retirements, but otherwise acts like a current release.
+    /// The peer publishes no retirements.
     NeverPublishes,
     /// A retirement counts as applied although the streams that it names are not.
     SkipsRecords,

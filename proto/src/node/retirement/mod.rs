@@ -22,10 +22,8 @@ use crate::admit::Standing;
 use crate::error::DropReason;
 use crate::id::{Origin, Seq};
 use crate::limits::{MARKERS_MAX, PRESUMED_AFTER, RETIREMENTS_MAX, UNRETIRED_MAX};
-use crate::member::MEMBERS_MAX;
 use crate::time::{Instant, Now};
-use crate::wire::bytes::Reader;
-use crate::wire::section::{Departure, Departures, Subject};
+use crate::wire::section::{Departure, Departures, Section, Subject};
 
 /// The limits of retirement. Simulations lower them, so that a short run reaches them.
 #[derive(Clone, Copy, Debug)]
@@ -49,8 +47,6 @@ pub struct RetirementConfig {
 pub struct RetirementView {
     /// The number of streams that a freshness reply lists.
     pub listed: usize,
-    /// A live member whose release does not support retirement, which stops it in the whole mesh.
-    pub blocked_by: Option<Origin>,
     /// When [`UNRETIRED_MAX`] was last exceeded.
     pub overflowed_at: Option<Instant>,
 }
@@ -72,8 +68,6 @@ pub(super) struct Retirements {
     /// The keys of `applied`, oldest first.
     order: VecDeque<Origin>,
     applied_total: u64,
-    /// Whether each member supports retirement, if that is known.
-    support: BTreeMap<Origin, bool>,
     /// Since when each stream could have been retired.
     eligible_since: BTreeMap<Origin, Instant>,
     /// The listed streams that another peer has retired, and whether it presumed their end.
@@ -103,34 +97,20 @@ impl Retirements {
     pub(super) fn is_pending(&self, origin: Origin) -> bool {
         origin.is_retirement() && self.pending.iter().any(|(id, _)| *id == origin)
     }
-
-    pub(super) fn note_support(&mut self, origin: Origin, is_supported: bool) {
-        // Each round removes those that are not members.
-        if self.support.len() < 2 * MEMBERS_MAX {
-            self.support.insert(origin, is_supported);
-        }
-    }
-
-    pub(super) fn is_unsupported_by(&self, origin: Origin) -> bool {
-        self.support.get(&origin) == Some(&false)
-    }
 }
 
 impl Node {
     /// Replaces the limits of retirement. Call this before the node receives a packet.
     pub fn set_retirement(&mut self, config: RetirementConfig) {
         self.retirements.config = config;
-        self.control.hides_support = self.retirements.has_bug(RetirementBug::Unsupported);
     }
 
     /// Returns the state of retirement, for diagnostics.
     #[must_use]
     pub fn retirement_view(&self) -> RetirementView {
-        let Retirements { support, overflowed_at, .. } = &self.retirements;
         RetirementView {
             listed: self.horizon.listed_count(),
-            blocked_by: support.iter().find(|(_, it)| !**it).map(|(&origin, _)| origin),
-            overflowed_at: *overflowed_at,
+            overflowed_at: self.retirements.overflowed_at,
         }
     }
 
@@ -147,18 +127,16 @@ impl Node {
         self.retirements.applied.get(&retirement).map(|applied| &applied.removed[..])
     }
 
-    pub(super) fn read_departures(
+    pub(super) fn on_departures(
         &mut self,
         now: Now,
         from: PacketSource,
-        reader: &mut Reader<'_>,
+        section: &Section<'_>,
     ) -> Result<(), DropReason> {
-        let Some(Departures { subject, entries }) = Departures::take(reader)? else {
+        let Some(Departures { subject, entries }) = Departures::take(section)? else {
             return Ok(());
         };
-        if from.verification != Standing::Proven
-            || self.retirements.has_bug(RetirementBug::Unsupported)
-        {
+        if from.verification != Standing::Proven {
             return Ok(());
         }
         self.check_departures(now, &from, &entries)?;

@@ -19,17 +19,12 @@ use crate::wire::section::{Departure, Subject};
 
 /// How long the other members leave a stream to the oldest. Each adds up to as much again.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(30);
-/// The delay of the next round if the release of a member is not known yet.
-const SUPPORT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The number of streams retired per round: 256 per second, in at most 2,048 packets.
 const STREAMS_PER_ROUND_MAX: usize = 32 * (DEPARTURES_MAX - 1);
 
 impl Node {
     pub(super) fn run_retirement_round(&mut self, now: Now) {
         self.retirements.next_round_at = now.at + ENDINGS_EVERY;
-        let mut support = std::mem::take(&mut self.retirements.support);
-        support.retain(|&origin, _| self.is_live_origin(origin));
-        self.retirements.support = support;
         self.retirements.outdated.retain(|&origin, _| self.horizon.is_departed(origin));
         // The marker of a named stream may have been evicted since the retirement arrived.
         for (_, entries) in self.retirements.pending.clone() {
@@ -38,7 +33,9 @@ impl Node {
             }
         }
         let eligible = self.eligible_streams(now);
-        if !self.is_turn_to_retire(now, &eligible) || !self.all_support_retirement(now) {
+        if !self.is_turn_to_retire(now, &eligible)
+            || self.retirements.has_bug(RetirementBug::NeverPublishes)
+        {
             return;
         }
         let earlier = self.streams.all_marks().filter(|(origin, ..)| origin.is_retirement());
@@ -121,26 +118,6 @@ impl Node {
 
     fn live_origins(&self) -> impl Iterator<Item = Origin> {
         self.spread.members().iter().filter_map(|&peer| Some(self.member(peer)?.origin()))
-    }
-
-    /// Returns `true` if every live member reads retirements, and asks those that have not said.
-    fn all_support_retirement(&mut self, now: Now) -> bool {
-        let support = &self.retirements.support;
-        if support.values().any(|it| !it)
-            || self.retirements.has_bug(RetirementBug::Unsupported)
-            || self.retirements.has_bug(RetirementBug::NeverPublishes)
-        {
-            return false;
-        }
-        let unknown = self.live_origins().filter(|origin| !support.contains_key(origin));
-        let unknown = Vec::from_iter(unknown.take(DIRECT_RECEIVERS_MAX));
-        for &Origin { peer, .. } in &unknown {
-            let Some(addr) = self.spread.addr_of(peer) else { continue };
-            let digest = self.repair.digests.ask(peer, self.streams.fingerprint(), now.at);
-            self.control.digest(addr, &digest);
-            self.retirements.next_round_at = now.at + SUPPORT_RETRY_DELAY;
-        }
-        unknown.is_empty()
     }
 
     /// Retires streams in a chain of retirements, each of which names the one before.

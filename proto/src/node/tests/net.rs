@@ -523,7 +523,7 @@ impl Peer {
                 }
             }
             Output::Left(confirmed) => self.left = Some(confirmed),
-            Output::Issued(_) | Output::Member(_) | Output::Directory(..) | Output::Holding(..) => {
+            Output::Issued(_) | Output::Member(_) | Output::Directory(..) | Output::Service(..) => {
             }
         }
     }

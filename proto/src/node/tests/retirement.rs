@@ -172,22 +172,6 @@ fn peer_that_missed_more_retirements_than_are_kept_flushes_once() {
 }
 
 #[test]
-fn released_member_stops_retirement_and_flushes_after_an_absence() {
-    let mut fleet = Fleet::new(4, |_| {});
-    let released = RetirementConfig { bug: Some(RetirementBug::Unsupported), ..fleet.limits };
-    fleet.net.node(2).set_retirement(released);
-    fleet.net.run_for(20 * SECOND);
-    fleet.visit(0, 3, &[]);
-    fleet.net.run_for(90 * SECOND);
-    let node = &fleet.net.peer(0).node;
-    assert_eq!(node.retirement_view().blocked_by, Some(origin(&fleet.net, 2)));
-    assert_eq!((node.retirements_applied(), fleet.net.peer(2).flushes.len()), (0, 0));
-    fleet.churn_without_peer_2();
-    assert!(fleet.net.peer(2).flushed.is_everything() && fleet.is_fresh(2));
-    assert_eq!([0, 1, 2].map(|index| fleet.net.peer(index).flushes.len()), [0, 0, 1]);
-}
-
-#[test]
 fn crash_is_retired_on_time_although_every_peer_is_replaced() {
     for (records, bug) in [(0, None), (3, None), (3, Some(RetirementBug::RestartsTimers))] {
         let mut fleet = Fleet::new(5, |limits| limits.bug = bug);

@@ -1,8 +1,6 @@
 //! The departures section: retirements, and what a peer remembers of ended streams (W-32).
-//!
-//! [`Kind`](super::Kind) is public and exhaustive, so this section has no variant there.
 
-use super::{put_origin, put_raw, take_origin, take_raw};
+use super::{Kind, Section, put, put_origin, take_origin};
 use crate::error::DropReason;
 use crate::id::Origin;
 use crate::limits::DEPARTURES_MAX;
@@ -42,13 +40,11 @@ pub(crate) struct Departures {
 }
 
 impl Departures {
-    pub(crate) const KIND: u8 = 0x52;
-
     /// Appends a section with at most [`DEPARTURES_MAX`] entries.
     pub(crate) fn put(subject: Subject, entries: &[Departure], out: &mut Vec<u8>) {
         debug_assert!(entries.len() <= DEPARTURES_MAX, "the caller must limit the entries");
         let word = entries.iter().rfold(0, |word, entry| word << 1 | u32::from(entry.is_presumed));
-        put_raw(out, Self::KIND, subject as u8, word, |out| {
+        put(out, Kind::Departures, subject as u8, word, |out| {
             for entry in entries {
                 put_origin(out, entry.origin);
                 out.put_u64(entry.number);
@@ -56,14 +52,9 @@ impl Departures {
         });
     }
 
-    /// Returns `true` if the reader is at a departures section.
-    pub(crate) fn is_next(reader: &Reader<'_>) -> bool {
-        reader.rest().first() == Some(&Self::KIND)
-    }
-
-    /// Reads the section that [is next](Self::is_next). Returns `None` if its subject is unknown.
-    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Option<Self>, DropReason> {
-        let (_, flags, word, body) = take_raw(reader)?;
+    /// Decodes a section. Returns `None` if its subject is unknown.
+    pub(crate) fn take(section: &Section<'_>) -> Result<Option<Self>, DropReason> {
+        let Section { flags, word, body, .. } = *section;
         let subjects = [
             Subject::Retirement,
             Subject::Retired,
@@ -90,8 +81,12 @@ mod tests {
     use crate::id::{Boot, PeerId};
     use crate::wire::section;
 
+    fn take(bytes: &[u8]) -> Result<Option<Departures>, DropReason> {
+        Departures::take(&section::next(&mut Reader::new(bytes))?.unwrap())
+    }
+
     #[test]
-    fn w32_departures_match_their_vector_and_are_skipped_by_other_readers() {
+    fn w32_departures_match_their_vector() {
         let origin = Origin { peer: PeerId(1), boot: Boot(2) };
         let entries = [false, true].map(|is_presumed| Departure { origin, number: 3, is_presumed });
         let mut out = Vec::new();
@@ -99,8 +94,7 @@ mod tests {
         let words = [0x0000_0002_0030_0152_u64, 1, 2, 3, 1, 2, 3].map(u64::to_le_bytes);
         assert_eq!(out, words.as_flattened());
         let expected = Departures { subject: Subject::Retired, entries: entries.into() };
-        assert_eq!(Departures::take(&mut Reader::new(&out)), Ok(Some(expected)));
-        assert!(section::next(&mut Reader::new(&out)).unwrap().is_none());
+        assert_eq!(take(&out), Ok(Some(expected)));
     }
 
     #[test]
@@ -112,8 +106,8 @@ mod tests {
             (5, vec![1; 16], Ok(None)),
         ] {
             let mut out = Vec::new();
-            put_raw(&mut out, Departures::KIND, subject, 0, |out| out.extend(body));
-            assert_eq!(Departures::take(&mut Reader::new(&out)), expected);
+            put(&mut out, Kind::Departures, subject, 0, |out| out.extend(body));
+            assert_eq!(take(&out), expected);
         }
     }
 }

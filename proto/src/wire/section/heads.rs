@@ -50,7 +50,8 @@ impl<'a> Heads<'a> {
     pub const LEAVING: u8 = 16;
     /// The sender has applied the listed streams, and will hand them over before it leaves.
     pub const ACCEPTED: u8 = 32;
-    /// The sender supports retirement (W-32). Set with [`WANTED`](Self::WANTED), and in digests.
+    /// Always set with [`WANTED`](Self::WANTED) and in digests. A peer of 0.1.3 retires no stream
+    /// until every member has sent it (W-32).
     pub(crate) const RETIRES: u8 = 64;
     /// The section is part of the response to [`WANTED`](Self::WANTED), but not its last.
     pub(crate) const CONTINUED: u8 = 128;

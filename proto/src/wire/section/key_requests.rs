@@ -1,8 +1,6 @@
 //! The key requests section: namespaces whose records should carry their keys (W-33).
-//!
-//! [`Kind`](super::Kind) is public and exhaustive, so this section has no variant there.
 
-use super::{put_raw, take_raw};
+use super::{Kind, Section, put};
 use crate::error::DropReason;
 use crate::id::Namespace;
 use crate::wire::bytes::{Reader, Write};
@@ -12,13 +10,12 @@ use crate::wire::bytes::{Reader, Write};
 pub(crate) struct KeyRequestList(pub(crate) Vec<(Namespace, u16)>);
 
 impl KeyRequestList {
-    pub(crate) const KIND: u8 = 0x53;
     /// This many entries with the longest names fit in the smallest packet.
     pub(crate) const ENTRIES_MAX: usize = 6;
 
     pub(crate) fn put(entries: &[(Namespace, u16)], out: &mut Vec<u8>) {
         debug_assert!(entries.len() <= Self::ENTRIES_MAX, "the caller must limit the entries");
-        put_raw(out, Self::KIND, 0, 0, |out| {
+        put(out, Kind::KeyRequests, 0, 0, |out| {
             for (name, seconds) in entries {
                 out.put_u16(*seconds);
                 out.put_u8(u8::try_from(name.as_str().len()).expect("invariant: names are short"));
@@ -27,14 +24,9 @@ impl KeyRequestList {
         });
     }
 
-    /// Returns `true` if the reader is at a key requests section.
-    pub(crate) fn is_next(reader: &Reader<'_>) -> bool {
-        reader.rest().first() == Some(&Self::KIND)
-    }
-
-    /// Reads the section that [is next](Self::is_next).
-    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, DropReason> {
-        let (mut reader, mut entries) = (Reader::new(take_raw(reader)?.3), Vec::new());
+    pub(crate) fn take(section: &Section<'_>) -> Result<Self, DropReason> {
+        let mut reader = Reader::new(section.body);
+        let mut entries = Vec::new();
         while !reader.is_empty() {
             let (seconds, len) = (reader.u16()?, reader.u8()?);
             let name = str::from_utf8(reader.take(len.into())?).ok();
@@ -48,14 +40,19 @@ impl KeyRequestList {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::section;
+
+    fn take(bytes: &[u8]) -> Result<KeyRequestList, DropReason> {
+        KeyRequestList::take(&section::next(&mut Reader::new(bytes))?.unwrap())
+    }
 
     #[test]
     fn w33_encoding_is_stable_and_names_are_checked() {
         let (entries, mut out) = (vec![(Namespace::new("pages").unwrap(), 7_199)], Vec::new());
         KeyRequestList::put(&entries, &mut out);
         assert_eq!(out, b"\x53\0\x08\0\0\0\0\0\x1f\x1c\x05pages");
-        assert_eq!(KeyRequestList::take(&mut Reader::new(&out)), Ok(KeyRequestList(entries)));
+        assert_eq!(take(&out), Ok(KeyRequestList(entries)));
         out[12] = b' ';
-        assert_eq!(KeyRequestList::take(&mut Reader::new(&out)), Err(DropReason::BadSection));
+        assert_eq!(take(&out), Err(DropReason::BadSection));
     }
 }

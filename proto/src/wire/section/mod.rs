@@ -86,6 +86,10 @@ pub enum Kind {
     Keys = 0x42,
     /// The final sequence numbers of streams whose origins are gone.
     Endings = 0x51,
+    /// Retirements, and what the sender remembers of ended streams.
+    Departures = 0x52,
+    /// Namespaces whose records should carry their keys.
+    KeyRequests = 0x53,
     /// A request for a freshness proof.
     FreshnessQuery = 0x60,
     /// The reply to a freshness query.
@@ -94,8 +98,8 @@ pub enum Kind {
     Listing = 0x62,
     /// The end of the sender's stream.
     Farewell = 0x63,
-    /// A message between replicas.
-    Holding = 0x70,
+    /// A message between replicas, part of a request, or a channel packet.
+    Service = 0x70,
 }
 
 impl Kind {
@@ -119,11 +123,13 @@ impl Kind {
             0x41 => Self::Response,
             0x42 => Self::Keys,
             0x51 => Self::Endings,
+            0x52 => Self::Departures,
+            0x53 => Self::KeyRequests,
             0x60 => Self::FreshnessQuery,
             0x61 => Self::FreshnessReply,
             0x62 => Self::Listing,
             0x63 => Self::Farewell,
-            0x70 => Self::Holding,
+            0x70 => Self::Service,
             _ => return None,
         })
     }
@@ -148,7 +154,11 @@ pub struct Section<'a> {
 /// Returns [`DropReason::Truncated`] if a section extends past the end of the packet.
 pub fn next<'a>(reader: &mut Reader<'a>) -> Result<Option<Section<'a>>, DropReason> {
     while !reader.is_empty() {
-        let (kind, flags, word, body) = take_raw(reader)?;
+        let (kind, flags) = (reader.u8()?, reader.u8()?);
+        let len = usize::from(reader.u16()?);
+        let word = reader.u32()?;
+        let body = reader.take(len)?;
+        reader.take((padded(len) - len).min(reader.rest().len()))?;
         if let Some(kind) = Kind::from_wire(kind) {
             return Ok(Some(Section { kind, flags, word, body }));
         }
@@ -156,26 +166,11 @@ pub fn next<'a>(reader: &mut Reader<'a>) -> Result<Option<Section<'a>>, DropReas
     Ok(None)
 }
 
-/// Reads the kind, flags, word and content of one section.
-#[inline]
-fn take_raw<'a>(reader: &mut Reader<'a>) -> Result<(u8, u8, u32, &'a [u8]), DropReason> {
-    let (kind, flags) = (reader.u8()?, reader.u8()?);
-    let len = usize::from(reader.u16()?);
-    let word = reader.u32()?;
-    let body = reader.take(len)?;
-    reader.take((padded(len) - len).min(reader.rest().len()))?;
-    Ok((kind, flags, word, body))
-}
-
 /// Appends a section whose content `fill` writes. The length of `out` must be a multiple of eight.
 pub fn put(out: &mut Vec<u8>, kind: Kind, flags: u8, word: u32, fill: impl FnOnce(&mut Vec<u8>)) {
-    put_raw(out, kind as u8, flags, word, fill);
-}
-
-fn put_raw(out: &mut Vec<u8>, kind: u8, flags: u8, word: u32, fill: impl FnOnce(&mut Vec<u8>)) {
     debug_assert!(out.len().is_multiple_of(8), "sections must be 8-byte aligned");
     let start = out.len();
-    out.put_u8(kind);
+    out.put_u8(kind as u8);
     out.put_u8(flags);
     out.put_u16(0);
     out.put_u32(word);

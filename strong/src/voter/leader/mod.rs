@@ -22,7 +22,6 @@ use super::consensus::Consensus;
 use crate::bugs::Bug;
 use crate::context::Context;
 use crate::group::Membership;
-use crate::limits::STATE_BYTES_MAX;
 use crate::message::{Attempt, LeaseTicket, Link, ToClient, ToVoter};
 use crate::request::{Command, Query};
 use crate::row::RowKey;
@@ -35,9 +34,6 @@ const BACKLOG_MAX: usize = 1 << 18;
 const EXPIRIES_MAX: usize = 256;
 /// When to propose an expiry again that has not been applied.
 const EXPIRY_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// From this size of the state on, lock requests may use the reserve. A smaller state writes only
-/// entries that `fc357ba` reads, so that voters can be rolled back.
-const RESERVE_FROM_BYTES: u64 = STATE_BYTES_MAX as u64 - (8 << 20);
 /// The version of a voter that applies [`Change::AcquireFromReserve`].
 const RESERVE_VERSION: u32 = 2;
 
@@ -305,8 +301,7 @@ impl Leader {
                 position,
                 cancels: None,
                 command: Command::Acquire(owner, spec),
-            } if state.usage().bytes >= RESERVE_FROM_BYTES
-                && cx.all_have_version(&state.meta().membership, RESERVE_VERSION)
+            } if cx.all_have_version(&state.meta().membership, RESERVE_VERSION)
                 && spec.validate().is_ok() =>
             {
                 self.proposals

@@ -95,7 +95,7 @@ impl Address {
                 if !values.contains(&&*value) && origin == option {
                     return Err(format!("invalid `{option}`; use {}", values.join(", ")));
                 } else if !values.contains(&&*value) {
-                    // The variable may be meant for another client, and 0.1.2 ignores it too.
+                    // The variable may be meant for another client.
                     continue;
                 }
             }
