@@ -6,7 +6,7 @@
 #   files      formatting, scripts, workflows and licences; compiles nothing
 #   vagrant    the Vagrantfile
 #   tidy       the order of layers, import cycles and banned calls
-#   clippy     every target, including the API fixtures of the releases
+#   clippy     every target, including the programs of the release
 #   features   Clippy for the smaller feature sets that applications use
 #   rustdoc    the API documentation
 #
@@ -17,7 +17,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/build.sh
 
-everything=(--workspace --locked --features "weft-broker/locks,weft-broker/presets,weft-store/all,weft-mesh/opentelemetry")
+everything=(--workspace --locked --features "weft-compat/programs,weft-broker/locks,weft-broker/presets,weft-store/all,weft-mesh/opentelemetry")
 
 # dependency_features SELECTION...: lists the third-party crates of a test build, with their features.
 dependency_features() {
