@@ -1,6 +1,6 @@
-//! Compares the public names of the published crates with `tests/surface/rust.txt`.
+//! Compares the documented names of the published crates with `tests/surface/rust.txt`.
 //!
-//! A release freezes its names, so a new one must be a visible edit of that list.
+//! Programs may rely on them, so adding or removing one must be a visible edit of that list.
 
 mod listing;
 
@@ -23,18 +23,11 @@ const CRATES: &[(&str, &str)] = &[
     ("weft_strong", "strong/src"),
 ];
 const LIST: &str = "tests/surface/rust.txt";
-const SUPPORTED: &str = " (hidden, supported)";
-const NOT_API: &str = " (hidden, not API)";
 
-/// Returns the new list. A hidden name is supported if the old list documents or supports it.
-fn render(surface: &Surface, old: &str) -> String {
-    let promised: BTreeSet<_> = old.lines().map(|line| line.trim_end_matches(SUPPORTED)).collect();
-    let line = |(name, &is_hidden): (&String, &bool)| match is_hidden {
-        false => format!("{name}\n"),
-        true if promised.contains(&**name) => format!("{name}{SUPPORTED}\n"),
-        true => format!("{name}{NOT_API}\n"),
-    };
-    surface.iter().map(line).collect()
+/// Returns the documented names, one on each line.
+fn render(surface: &Surface) -> String {
+    let documented = surface.iter().filter(|(_, is_hidden)| !**is_hidden);
+    documented.map(|(name, _)| format!("{name}\n")).collect()
 }
 
 /// Returns the lines of `list` that `other` lacks, each after `sign`.
@@ -47,13 +40,8 @@ fn only_in(list: &str, other: &str, sign: char) -> String {
 fn reference_is_current() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let read = |path: &str| fs::read_to_string(root.join(path)).ok();
-    let (surface, old) = (listing::list(CRATES, &read), read(LIST).expect(LIST));
-    // Rewriting would lose the marker of a member whose type has a new preferred path.
-    let supported = old.lines().filter_map(|line| line.strip_suffix(SUPPORTED));
-    let lost: Vec<_> = supported.filter(|name| !surface.contains_key(*name)).collect();
-    assert!(lost.is_empty(), "restore these supported names, or rename them in {LIST}: {lost:#?}");
-
-    let new = render(&surface, &old);
+    let old = read(LIST).expect(LIST);
+    let new = render(&listing::list(CRATES, &read));
     if env::var_os("UPDATE_REFERENCE").is_some_and(|value| value == "1") {
         return fs::write(root.join(LIST), new).expect(LIST);
     }
@@ -168,10 +156,10 @@ fn listing_rejects_other_macros_with_public_items() {
 }
 
 #[test]
-fn rewriting_supports_only_hidden_names_that_were_promised() {
-    let surface = ["deprecated", "internal", "new", "released"].map(|name| (name.into(), true));
-    let old = format!("deprecated\ninternal{NOT_API}\nreleased{SUPPORTED}\n");
-    let new = render(&surface.into(), &old);
-    assert_eq!(only_in(&new, &old, '+'), format!("+ deprecated{SUPPORTED}\n+ new{NOT_API}\n"));
-    assert_eq!(only_in(&old, &new, '-'), "- deprecated\n");
+fn list_has_only_documented_names() {
+    let surface = [("hidden".into(), true), ("kept".into(), false), ("new".into(), false)];
+    let old = "hidden\nkept\n";
+    let new = render(&surface.into());
+    assert_eq!(only_in(&new, old, '+'), "+ new\n");
+    assert_eq!(only_in(old, &new, '-'), "- hidden\n");
 }
