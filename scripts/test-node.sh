@@ -25,27 +25,31 @@ export PATH="$PATH:/usr/sbin:/sbin" WEFT=${WEFT:-$PWD/target/debug/weft}
 export WEFT_RUST_PEER=$PWD/target/debug/node-peer WEFT_PYTHON=$PWD/target/python/venv/bin/python
 export WEFT_APP=$scratch/app
 example=examples/containers/node
+# The programs of 0.1.3's manual are frozen, so they are not formatted.
+released=tests/compat/b2a8843/programs/node
 options=()
 files='*'
 
 run_lint() {
   prettier --config node/package.json --ignore-path .gitignore --check node "$example"
-  eslint --config node/eslint.config.js --max-warnings 0 node "$example"
+  eslint --config node/eslint.config.js --max-warnings 0 node "$example" "$released"
   tsc --project node
   (cd node && npm run --silent build && publint --strict)
 }
 
 run_test() {
-  local archive
-  need_tools "$WEFT"
+  local archive clients
+  need_tools "$WEFT" curl
   archive=$(scripts/npm-package.sh "$scratch")
   # A test runs it as another user.
   umask 022
   chmod 755 "$scratch"
   cp -R node/tests/programs "$WEFT_APP"
   echo '{"type": "module"}' > "$WEFT_APP/package.json"
+  read -ra clients < <(node --print "Object.entries(require('./$released/examples/node/package.json')
+    .dependencies).map((pin) => pin.join('@')).join(' ')")
   npm install --prefix "$WEFT_APP" --prefer-offline --no-audit --no-fund --loglevel error "$archive" \
-    "pg@$(node --print 'require("./node/package.json").devDependencies.pg')"
+    "pg@$(node --print 'require("./node/package.json").devDependencies.pg')" "${clients[@]}"
   node --test --test-reporter spec --test-concurrency 2 --test-timeout 900000 "${options[@]}" \
     "node/tests/$files.test.ts"
 }

@@ -16,6 +16,7 @@ import { test } from "node:test";
 
 import { buildSync } from "esbuild";
 
+import { MANUALS, codeBlocks } from "./support/manuals.ts";
 import { Child, type Options, eventually, run, setting, startAgent } from "./support/processes.ts";
 
 const APP = setting("WEFT_APP");
@@ -98,20 +99,42 @@ test("a script works as an ES module, as CommonJS and bundled, and ends by itsel
   }
 });
 
-test("the examples of the README and the guide run", async () => {
-  await using agent = await startAgent();
-  const prelude = `
-    type User = { name: string };
-    const [id, team, name] = [42, 7, "Ada"];
-    const db = { user: async () => ({ name }), rename: async () => 0, move: async () => 0 };`;
-  for (const page of ["README.md", "node/README.md", "docs/guide/node.md"]) {
-    const text = readFileSync(`${import.meta.dirname}/../../${page}`, "utf8");
-    const blocks = Array.from(text.matchAll(/```ts\n(.*?)```/gs), ([, code]) => code);
-    assert.match(blocks.join(), /getOrLoad/, page);
-    writeFileSync(join(APP, "page.ts"), [prelude, ...blocks].join("\n"));
-    await node(["page.ts"], { env: { WEFT_AGENT: agent.address } }).output();
-  }
-});
+for (const [name, root] of Object.entries(MANUALS)) {
+  test(`the examples of the ${name} README and guide cache and invalidate`, async () => {
+    await using agent = await startAgent();
+    const prelude = `
+      type User = { name: string };
+      const [id, team, name] = [42, 7, "Grace"];
+      const row = { name: "Ada" };
+      const db = {
+        user: async () => ({ ...row }),
+        rename: async (_: number, name: string) => (row.name = name),
+        move: async () => 0,
+      };`;
+    const epilogue = `
+      const read = () => users.getOrLoad(id, db.user);
+      const names = [user, await read(), await read()].map((user) => user.name);
+      const { hits, bypasses } = users.stats();
+      console.log(JSON.stringify({ names, hits, bypasses }));`;
+    // The package's README repeats the guide, so the release's fixture omits it.
+    const pages = [
+      "README.md",
+      "docs/guide/node.md",
+      ...(name === "current" ? ["node/README.md"] : []),
+    ];
+    for (const page of pages) {
+      const blocks = codeBlocks(join(root, page), "ts");
+      assert.match(blocks.join(), /getOrLoad/, page);
+      writeFileSync(join(APP, "page.ts"), [prelude, ...blocks, epilogue].join("\n"));
+      // A first call bypasses the cache if the machine is very busy.
+      await eventually(async () => {
+        const output = await node(["page.ts"], { env: { WEFT_AGENT: agent.address } }).output();
+        const expected = { names: ["Ada", "Grace", "Grace"], hits: 1, bypasses: 0 };
+        assert.deepEqual(JSON.parse(output), expected, page);
+      });
+    }
+  });
+}
 
 test("without a live agent, calls run their loaders and invalidations reject", async () => {
   await using agent = await startAgent();

@@ -2,31 +2,26 @@
 // The installed archive and the agent under test stand for those that the page builds.
 
 import assert from "node:assert/strict";
-import { mkdtempDisposableSync, readFileSync, writeFileSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { mkdtempDisposableSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { test } from "node:test";
 
-import { namespace } from "./support/fleet.ts";
-import { Child, eventually, setting } from "./support/processes.ts";
+import { newHost } from "./support/fleet.ts";
+import { MANUALS, codeBlocks } from "./support/manuals.ts";
+import { eventually, setting } from "./support/processes.ts";
 
-const PAGE = readFileSync(`${import.meta.dirname}/../../docs/getting-started-node.md`, "utf8");
-
-function blocks(language: string): string[] {
-  const matches = PAGE.matchAll(new RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms"));
-  return Array.from(matches, ([, text]) => text!);
+for (const [name, root] of Object.entries(MANUALS)) {
+  test(`the ${name} tutorial's commands print the documented output (needs root)`, () =>
+    followTutorial(join(root, "docs/getting-started-node.md")));
 }
 
-test("the tutorial's commands print the documented output (needs root)", async () => {
+async function followTutorial(page: string): Promise<void> {
+  const blocks = (language: string): string[] => codeBlocks(page, language);
   using project = mkdtempDisposableSync(join(setting("WEFT_APP"), "tutorial-"));
   writeFileSync(join(project.path, "app.mjs"), blocks("js").join());
   await using started = new AsyncDisposableStack();
-  const { holder, enter } = await namespace();
-  started.use(holder);
-  const PATH = [dirname(setting("WEFT")), dirname(process.execPath), process.env.PATH].join(":");
-  const shell = (command: string): Child =>
-    new Child([...enter, "sh", "-c", command], { cwd: project.path, env: { PATH } });
+  const shell = await newHost(started, project.path);
 
-  await shell("ip link set lo up").output();
   const checks = ["weft wait --ready", "curl -s 127.0.0.1:8081", "curl -s 127.0.0.1:8082"];
   const [, ...servers] = blocks("sh");
   assert.equal(servers.length, checks.length);
@@ -41,4 +36,4 @@ test("the tutorial's commands print the documented output (needs root)", async (
     // An invalidation may still be in flight, so a command is repeated until it matches.
     await eventually(async () => assert.equal(await shell(command!).output(), expected.join("\n")));
   }
-});
+}

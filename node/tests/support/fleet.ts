@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { chownSync, globSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 
 import pg from "pg";
 
@@ -20,10 +20,24 @@ export async function namespace(): Promise<{ holder: Child; enter: string[] }> {
   return { holder, enter: ["nsenter", `--net=/proc/${holder.process.pid}/ns/net`] };
 }
 
+/** Creates a host for commands with fixed ports. Returns a function that runs one there in `cwd`. */
+export async function newHost(
+  started: AsyncDisposableStack,
+  cwd: string,
+): Promise<(command: string) => Child> {
+  const { holder, enter } = await namespace();
+  started.use(holder);
+  const PATH = [dirname(setting("WEFT")), dirname(process.execPath), process.env.PATH].join(":");
+  const shell = (command: string): Child =>
+    new Child([...enter, "sh", "-c", command], { cwd, env: { PATH } });
+  await shell("ip link set lo up").output();
+  return shell;
+}
+
 export class Fleet {
   readonly agents: Child[] = [];
   readonly #directory = mkdtempSync(join(tmpdir(), "weft-"));
-  readonly #url = `postgres://postgres@${encodeURIComponent(`${this.#directory}/db`)}/postgres`;
+  readonly #url = postgresUrl(this.#directory);
   readonly #mesh = {
     WEFT_SEED: "10.97.0.1,10.97.0.2,10.97.0.3",
     WEFT_KEY: randomBytes(32).toString("hex"),
@@ -103,28 +117,40 @@ export class Fleet {
     }
   }
 
-  /** The server has only a Unix socket, which every namespace reaches. */
   async #startPostgres(): Promise<void> {
-    const data = join(this.#directory, "db");
-    await run(["chmod", "755", this.#directory]);
-    mkdirSync(data);
-    chownSync(data, NOBODY, NOBODY);
-    const options = { cwd: data, uid: NOBODY };
-    await run(
-      [postgres("initdb"), "--no-sync", "--username=postgres", "--auth=trust", data],
-      options,
-    );
-    const flags = ["-D", data, "-k", data, "-h", "", "-F", "-N", "300"];
-    const server = new Child([postgres("postgres"), ...flags], options);
-    this.#started.defer(() => server.stop("SIGINT"));
-    this.#started.defer(() => this.db.on("error", () => undefined).end());
-    await eventually(() => this.db.query("SELECT 1"));
+    await startPostgres(this.#started, this.#directory, this.db);
     for (const table of ["users", "orders"]) {
       await this.db.query(`
         CREATE TABLE ${table} (id integer PRIMARY KEY, version integer NOT NULL DEFAULT 0);
         INSERT INTO ${table} SELECT generate_series(1000, 1999)`);
     }
   }
+}
+
+export function postgresUrl(directory: string): string {
+  return `postgres://postgres@${encodeURIComponent(`${directory}/db`)}/postgres`;
+}
+
+/** Starts the server of `db`. It has only a Unix socket, which every namespace reaches. */
+export async function startPostgres(
+  started: AsyncDisposableStack,
+  directory: string,
+  db: pg.Pool,
+): Promise<void> {
+  const data = join(directory, "db");
+  await run(["chmod", "755", directory]);
+  mkdirSync(data);
+  chownSync(data, NOBODY, NOBODY);
+  const options = { cwd: data, uid: NOBODY };
+  await run(
+    [postgres("initdb"), "--no-sync", "--username=postgres", "--auth=trust", data],
+    options,
+  );
+  const flags = ["-D", data, "-k", data, "-h", "", "-F", "-N", "300"];
+  const server = new Child([postgres("postgres"), ...flags], options);
+  started.defer(() => server.stop("SIGINT"));
+  started.defer(() => db.on("error", () => undefined).end());
+  await eventually(() => db.query("SELECT 1"));
 }
 
 function postgres(program: string): string {
