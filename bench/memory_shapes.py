@@ -103,8 +103,6 @@ def report(binary: Path) -> bool:
             add_row(shape.label, shape, shape.stored_bytes(agent), in_redis[shape])
         shape, flags = SMALL_HASHES, ["--region", "bench", "--separate-regions"]
         (agent,) = resp.start_weft(binary, stack, 1, flags)
-        add_row(f"{shape.label}, unpacked", shape, shape.stored_bytes(agent), in_redis[shape])
-        (agent,) = resp.start_weft(binary, stack, 1, [*flags, "--resp-regions-upgraded"])
         shape.write(agent)
         for fields in (1, 10):
             edit_small_hashes(agent, fields)

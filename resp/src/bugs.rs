@@ -61,8 +61,10 @@ pub(crate) enum Bug {
     CountsEmptyCollections,
     /// Packs, copies or overwrites stored elements although another leader may exist.
     PacksWhileApart,
-    /// Sends no clock, by which the others recognise an agent of release `fc357ba`.
-    PosesAsReleased,
+    /// Stores every element as an entry, which makes it the oracle for the tests of packing.
+    NeverPacks,
+    /// Keeps the removed elements in the header of an emptied collection that it fills again.
+    KeepsEmptiedBase,
     /// Shows a large element although some of its parts are missing.
     ShowsIncompleteValues,
     /// Publishes no events for the keys that expired while no agent led.
@@ -77,8 +79,6 @@ pub(crate) enum Bug {
     IgnoresChangedFlags,
     /// Replies to `CLIENT LIST` once the first other agent has responded.
     EndsSurveysEarly,
-    /// Lets an agent of release `fc357ba` lead although it cannot read all keys.
-    TrustsReleased,
     /// Evicts keys that the policy of another region keeps.
     IgnoresOtherRegions,
     /// Fails a request at its deadline although its replies are arriving.

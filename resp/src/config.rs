@@ -48,10 +48,6 @@ pub struct Config {
     /// The number of other agents that must be reachable for a write to be accepted. Use it to stop
     /// writes on the small side of a partition. Defaults to 0.
     pub min_replicas_to_write: usize,
-    /// Declares that no other region runs release `fc357ba`, which cannot read packed collections.
-    /// New small collections are then packed, which saves most of their memory. Off by default, and
-    /// without effect in a single region.
-    pub regions_upgraded: bool,
     /// The keyspace events to publish. None by default.
     pub keyspace_events: Events,
     /// The processor time after which a Lua script is stopped and rolled back. Other clients of the
@@ -94,7 +90,6 @@ impl Default for Config {
             eviction: Eviction::default(),
             max_staleness: None,
             min_replicas_to_write: 0,
-            regions_upgraded: false,
             keyspace_events: Events::default(),
             script_timeout: Duration::from_secs(1),
             script_memory_bytes: SCRIPT_MEMORY_BYTES_DEFAULT,

@@ -111,12 +111,6 @@ settings! {
     MIN_REPLICAS = flag("resp-min-replicas", Number, "COUNT"),
     min_replicas: usize = count(Config::default().min_replicas_to_write, 0)
         => print::literal(min_replicas);
-    /// Declare that all other regions run version 0.1.1 or later
-    ///
-    /// With --separate-regions, new small collections are then packed, which saves most of their
-    /// memory. Earlier releases cannot read them. Set it on all agents of all regions.
-    REGIONS_UPGRADED = flag("resp-regions-upgraded", Switch, "BOOL"),
-    regions_upgraded: bool = switch() => print::literal(regions_upgraded);
     /// Keyspace events to publish, as in notify-keyspace-events [default: none]
     KEYSPACE_EVENTS = flag("resp-keyspace-events", Text, "CLASSES"),
     keyspace_events: Events = text_or(Config::default().keyspace_events, parse)
@@ -280,7 +274,6 @@ impl RespConfig {
         config.eviction = self.eviction.value;
         config.max_staleness = self.max_staleness.value;
         config.min_replicas_to_write = self.min_replicas.value;
-        config.regions_upgraded = self.regions_upgraded.value;
         config.keyspace_events = self.keyspace_events.value;
         config.max_clients = self.max_clients.value;
         config.max_request_bytes = self.max_request.value;

@@ -71,32 +71,15 @@ pub(crate) fn check_value_len(keys: &Keyspace, len: usize) -> Result<(), Error> 
     check_size(keys, "value", len, VALUE_BYTES_MAX)
 }
 
-/// Checks a length for which release `fc357ba` has a lower limit.
+/// Checks a length against the limit for values. Up to `unsplit_max`, which fits in one entry or
+/// record, any length is allowed.
 pub(super) fn check_size(
     keys: &Keyspace,
     what: &str,
     len: usize,
-    released_max: usize,
+    unsplit_max: usize,
 ) -> Result<(), Error> {
-    if len <= released_max {
-        return Ok(());
-    }
-    check_len(what, len, keys.limits.value_bytes.max(released_max))?;
-    check_upgraded(
-        keys,
-        format_args!(
-            "{what} of {len} bytes exceeds the maximum allowed size of {released_max} bytes"
-        ),
-    )
-}
-
-/// Refuses something that release `fc357ba` cannot represent, if an agent runs it.
-pub(crate) fn check_upgraded(keys: &Keyspace, problem: fmt::Arguments<'_>) -> Result<(), Error> {
-    keys.limits.released.as_ref().map_or(Ok(()), |name| {
-        Err(Error::limit(format!(
-            "ERR {problem} while the agent {name} runs an earlier release; upgrade it"
-        )))
-    })
+    check_len(what, len, keys.value_bytes_max.max(unsplit_max))
 }
 
 pub(super) fn check_len(what: &str, len: usize, max: usize) -> Result<(), Error> {

@@ -33,8 +33,6 @@ pub(crate) struct Effects {
     /// The IDs after which a blocked `XREAD` must read when it runs again.
     pub(crate) stream_ids: Vec<StreamId>,
     pub(crate) is_in_script: bool,
-    /// Whether the replies go to an agent of an earlier release, which cannot fetch them in pieces.
-    pub(crate) needs_one_message: bool,
     /// Set by the engine to the bytes by which the replies may exceed the output limit.
     pub(crate) extra_output_bytes: usize,
     /// The commands that scripts have called.
@@ -58,13 +56,8 @@ pub(crate) struct Effects {
 
 impl Effects {
     /// Returns the limit of the replies.
-    pub(crate) fn output_bytes_max(&self, config: &Config) -> usize {
-        const FORWARDED_BYTES_MAX: usize = weft::extension::MESSAGE_BYTES_MAX - (1 << 20);
-        (config.max_output_bytes + self.extra_output_bytes).min(if self.needs_one_message {
-            FORWARDED_BYTES_MAX
-        } else {
-            usize::MAX
-        })
+    pub(crate) const fn output_bytes_max(&self, config: &Config) -> usize {
+        config.max_output_bytes + self.extra_output_bytes
     }
 }
 

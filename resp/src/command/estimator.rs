@@ -20,7 +20,7 @@ impl Estimator {
     pub fn new(is_packing: bool, now: SystemTime) -> Self {
         let mut keys = Keyspace::new(0);
         keys.packing = if is_packing { Packing::Always } else { Packing::Never };
-        keys.limits.value_bytes = weft::extension::MESSAGE_BYTES_MAX;
+        keys.value_bytes_max = weft::extension::MESSAGE_BYTES_MAX;
         let unix_time = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         keys.set_time(Duration::ZERO, unix_time.as_millis() as i64);
         let config = Config { max_memory: None, ..Config::default() };

@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn oversized_field_rejects_the_whole_command() {
         let mut session = Session::new();
-        session.keys.limits.released = Some("old".to_owned());
+        session.keys.value_bytes_max = 0;
         let field = "f".repeat(crate::keyspace::MEMBER_BYTES_MAX + 1);
         assert!(session.run(&format!("HSET h a 1 {field} 2")).starts_with("-ERR"));
         assert_eq!(session.run("HLEN h"), ":0");

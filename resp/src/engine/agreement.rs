@@ -5,10 +5,6 @@
 //! - The memory limit and the eviction policy are the median of all agents' settings, so one agent
 //!   cannot evict the data of the others. An agent that is alone keeps the limit that it last shared
 //!   for an hour, and does not shrink data that it has restored or copied for a day.
-//!
-//! Agents of release `fc357ba` announce no settings, and are left out. While one is present or
-//! missing, no collection is packed. They count less memory for the same data, so what one of them
-//! has admitted as the leader is kept for a day too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +22,9 @@ use crate::leader::{Flags, MAJORITY_WAIT, MINORITY_WAIT, Message};
 
 /// More than one write adds to the memory of an agent that is at its limit.
 const OVERSHOOT_BYTES: usize = 2 << 20;
+/// The setting by which an agent of 0.1.3 announces that it unpacks the collections that regions
+/// share whenever it leads.
+pub(super) const UNPACKS_SHARED: (&str, &str) = ("resp-regions-upgraded", "false");
 
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
@@ -33,21 +32,15 @@ pub(super) struct Agreement {
     pub(super) namespaces: Vec<String>,
     /// The settings of the other agents, including missing ones, by name.
     others: BTreeMap<String, Announced>,
-    /// The flags of those agents, unless their release does not announce them.
+    /// The flags of those agents.
     flags: BTreeMap<String, (MemberId, Flags)>,
     /// The agents whose databases are not all this agent's, with those that differ.
     foreign: BTreeMap<MemberId, DatabaseSet>,
-    /// The agents of release `fc357ba`, including missing ones, by name.
-    released: BTreeMap<String, MemberId>,
     pub(super) findings: Vec<Finding>,
     /// The least memory limit while no other agent confirms a lower one, and until when.
     floor: Option<(usize, Duration)>,
-    /// Whether the floor is for data of release `fc357ba`, which equal limits do not confirm.
-    is_upgrading: bool,
     /// Whether the index is taking in data that this agent did not admit under its own limit.
     pub(super) is_inheriting: bool,
-    /// Whether an agent of release `fc357ba` lacks keys that cannot be converted for it.
-    cannot_unpack: bool,
 }
 
 #[derive(Debug)]
@@ -55,8 +48,10 @@ struct Announced {
     member: MemberId,
     namespaces: Vec<String>,
     config: Config,
-    /// The values of the [`limits`], unless its release does not announce them.
-    limits: [Option<String>; 5],
+    /// The values of those [`limits`] that it has announced.
+    limits: [Option<String>; 4],
+    /// Whether it has announced [`UNPACKS_SHARED`].
+    unpacks_shared: bool,
 }
 
 impl Agreement {
@@ -77,8 +72,9 @@ impl Agreement {
         self.flags.iter().map(|(name, (_, flags))| (name, flags))
     }
 
-    pub(super) fn released_members(&self) -> impl Iterator<Item = MemberId> {
-        self.released.values().copied()
+    /// Returns whether an agent of this region would unpack shared collections if it led.
+    pub(super) fn has_unpacking_agent(&self) -> bool {
+        self.others.values().any(|other| other.unpacks_shared)
     }
 
     /// Returns the databases that are other namespaces on `member`.
@@ -89,9 +85,7 @@ impl Agreement {
 
 impl Engine {
     pub(super) fn announce_settings(&mut self, to: MemberId) {
-        if !Bug::PosesAsReleased.is(self.election.bug) {
-            self.send(to, &Message::Flags(self.overrides.flags.clone()), After::Nothing);
-        }
+        self.send(to, &Message::Flags(self.overrides.flags.clone()), After::Nothing);
         let namespaces = self.agreement.namespaces.clone();
         if !namespaces.is_empty() {
             let mut settings = admin::shared_settings(&self.config);
@@ -105,12 +99,6 @@ impl Engine {
         self.agreement.flags.insert(name.to_owned(), (member, flags));
     }
 
-    /// Returns whether an agent runs a release after `03dc0ac3`.
-    pub(super) fn is_upgraded(&self, member: MemberId) -> bool {
-        let announced = self.election.name_of(member).and_then(|it| self.agreement.flags.get(it));
-        announced.is_some_and(|(announcer, _)| *announcer == member)
-    }
-
     pub(super) fn on_settings(
         &mut self,
         member: MemberId,
@@ -122,30 +110,23 @@ impl Engine {
         admin::apply_shared(&mut config, settings);
         let value = |(name, _)| settings.iter().find(|it| it.0 == name).map(|it| it.1.clone());
         let limits = limits(&config).map(value);
-        self.agreement
-            .others
-            .insert(name.to_owned(), Announced { member, namespaces, config, limits });
+        let unpacks_shared =
+            settings.iter().any(|(name, value)| (name.as_str(), value.as_str()) == UNPACKS_SHARED);
+        let announced = Announced { member, namespaces, config, limits, unpacks_shared };
+        self.agreement.others.insert(name.to_owned(), announced);
         self.agreement.configure(&self.overrides);
         self.compare_settings();
     }
 
-    /// Notes the release of an agent that has sent its status. Later ones send their clock first.
-    pub(super) fn note_release(&mut self, member: MemberId) {
-        let Some(name) = self.election.name_of(member) else { return };
-        if self.requests.clocks.contains_key(&member) {
-            self.agreement.released.remove(name);
-        } else {
-            self.agreement.released.insert(name.to_owned(), member);
-        }
-    }
-
     pub(super) fn choose_packing(&mut self, spans_regions: bool) {
-        self.keyspace.limits.released = self.agreement.released.keys().next().cloned();
-        // Another region has its own leader, and may run any release.
-        let may_be_released = spans_regions && !self.config.regions_upgraded;
-        self.keyspace.packing = if may_be_released || !self.agreement.released.is_empty() {
+        // A leader of 0.1.3 unpacks by rewriting the header and deleting the removals. That would
+        // undo a concurrent change of the TTL, or the addition of an element that was removed.
+        let would_be_unpacked = spans_regions
+            && (self.agreement.has_unpacking_agent() || self.regions.has_unpacking_region());
+        self.keyspace.packing = if would_be_unpacked || Bug::NeverPacks.is(self.election.bug) {
             Packing::Never
         } else if spans_regions {
+            // Another region has its own leader.
             Packing::New
         } else {
             // An agent that has left may restart apart. Its entries would outrank a packed edit.
@@ -159,45 +140,10 @@ impl Engine {
         let is_outnumbered = self.election.uncertainty() == MINORITY_WAIT;
         let packs_new = self.keyspace.packing == Packing::New;
         self.keyspace.set_awaits_majority(is_outnumbered && packs_new && !spans_regions);
-        // Logged too, because no agent reports the finding once a rollback is complete.
-        let stuck = self.format_finding().filter(|it| it.severity == Severity::Critical);
-        let was_stuck = std::mem::replace(&mut self.agreement.cannot_unpack, stuck.is_some());
-        if let Some(finding) = stuck.filter(|_| !was_stuck) {
-            tracing::error!("{finding}");
-        }
-    }
-
-    /// Reports an agent that cannot read all keys.
-    pub(super) fn format_finding(&self) -> Option<Finding> {
-        let name = self.agreement.released.keys().next()?;
-        if self.keyspace.has_streams_or_large() {
-            let message = format!(
-                "{name} runs an earlier release, which does not see Redis streams and large values, \
-                 so it refuses writes with -NOREPLICAS unless an upgraded agent leads"
-            );
-            let remedy = format!("upgrade {name}, or export and delete those keys");
-            return Some(
-                Finding::new(code::SETTINGS_MISMATCH, Severity::Critical, message, remedy)
-                    .about(name.clone()),
-            );
-        }
-        self.keyspace.has_packed().then_some(())?;
-        let message =
-            format!("{name} runs an earlier release, which does not see packed Redis collections");
-        let (severity, remedy) = if self.keyspace.has_room_to_unpack() {
-            (Severity::Warning, "wait until an upgraded leader has unpacked them")
-        } else {
-            (Severity::Critical, "make room to unpack them with `CONFIG SET maxmemory`")
-        };
-        let remedy = format!("{remedy}, or upgrade {name}");
-        Some(Finding::new(code::SETTINGS_MISMATCH, severity, message, remedy).about(name.clone()))
     }
 
     /// Forgets the settings of agents that are neither present nor missing.
     pub(super) fn prune_settings(&mut self) {
-        self.agreement.released.retain(|name, member| {
-            self.election.name_of(*member).is_some() || self.election.is_missing(name)
-        });
         self.agreement.flags.retain(|name, (member, _)| {
             self.election.name_of(*member).is_some() || self.election.is_missing(name)
         });
@@ -206,10 +152,6 @@ impl Engine {
             self.election.name_of(other.member).is_some() || self.election.is_missing(name)
         });
         let has_expired = self.agreement.floor.take_if(|(_, until)| self.now >= *until).is_some();
-        self.agreement.is_upgrading &= self.agreement.floor.is_some();
-        if self.follows_release() {
-            self.inherit_data();
-        }
         if count > 0 && self.agreement.others.is_empty() {
             // The last other agent may only be restarting.
             let until = self.now + MAJORITY_WAIT;
@@ -225,7 +167,6 @@ impl Engine {
     pub(super) fn inherit_data(&mut self) {
         let used = self.keyspace.used_bytes();
         if self.config.max_memory.is_some_and(|max| used - OVERSHOOT_BYTES.min(used / 5) > max) {
-            self.agreement.is_upgrading |= !self.agreement.released.is_empty();
             self.agreement.floor = Some((used, self.now + MINORITY_WAIT));
             self.compare_settings();
         }
@@ -236,10 +177,6 @@ impl Engine {
         let mut others = self.agreement.others.values();
         let leader = others.find(|other| self.election.followed() == Some(other.member));
         leader.map_or(&self.config, |leader| &leader.config)
-    }
-
-    pub(super) fn follows_release(&self) -> bool {
-        self.agreement.released.values().any(|&member| self.election.followed() == Some(member))
     }
 
     /// Returns whether most agents agree on other namespaces than this one's. As their leader, it
@@ -257,8 +194,7 @@ impl Engine {
 
     /// Draws the consequences of all agents' settings. Call it when any of them has changed.
     pub(super) fn compare_settings(&mut self) {
-        let Agreement { namespaces, others, foreign, floor, is_upgrading, .. } =
-            &mut self.agreement;
+        let Agreement { namespaces, others, foreign, floor, .. } = &mut self.agreement;
         let configs = || others.values().map(|other| &other.config).chain([&self.config]);
         let max_bytes = upper_median(configs().map(|it| it.max_memory.unwrap_or(usize::MAX)));
         let policies = [Eviction::AllKeysLru, Eviction::VolatileLru, Eviction::NoEviction];
@@ -266,7 +202,7 @@ impl Engine {
         let policy = policies[upper_median(configs().filter_map(caution))];
         let announced = if max_bytes == usize::MAX { 0 } else { max_bytes };
         self.regions.settings = MemorySettings { max_bytes: announced, policy };
-        let applies = *is_upgrading || others.is_empty() && policy != Eviction::NoEviction;
+        let applies = others.is_empty() && policy != Eviction::NoEviction;
         let floor = floor.map(|(bytes, _)| bytes).filter(|&it| applies && it > max_bytes);
         let unconfirmed = floor.map(|_| unconfirmed_limit(&self.name, max_bytes));
         let max_bytes = floor.unwrap_or(max_bytes);
@@ -317,13 +253,12 @@ impl Engine {
 }
 
 /// Returns the limits that the leader applies to the commands of all agents.
-fn limits(config: &Config) -> [(&'static str, String); 5] {
+fn limits(config: &Config) -> [(&'static str, String); 4] {
     [
         ("resp-max-request", config.max_request_bytes.to_string()),
         ("resp-max-output", config.max_output_bytes.to_string()),
         ("resp-script-timeout", weft::text::duration::format(config.script_timeout)),
         ("resp-script-memory", config.script_memory_bytes.to_string()),
-        ("resp-regions-upgraded", config.regions_upgraded.to_string()),
     ]
 }
 

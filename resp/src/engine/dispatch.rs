@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::client::{Activity, ClientId, Ending, ReplyMode};
 use super::{Command, Engine, SessionSpec, admin, modes};
 use crate::acl::Categories;
-use crate::command::args::{check_upgraded, is};
+use crate::command::args::is;
 use crate::command::{self, Context, Effects, Error, Refusal, Spec};
 use crate::keyspace::WARMED_MAX;
 use crate::leader::Commands;
@@ -203,13 +203,6 @@ impl Engine {
         // The reply to `EXEC` needs an element for every command.
         if client.transaction.is_some() && matches!(spec.name, "client|reply" | "sync") {
             return Err(Error::fixed("ERR Command not allowed inside a transaction"));
-        }
-        // Such a leader would run the other commands of a transaction.
-        if self.keyspace.limits.released.is_some()
-            && (spec.is(Categories::STREAM) && spec.is_write() || spec.name == "restore")
-            && self.follows_release()
-        {
-            check_upgraded(&self.keyspace, format_args!("'{}' is not available", spec.name))?;
         }
         if !self.progress.is_serving() && needs_data(command, self.is_strong(id)) {
             let reason = self.progress.refusal.as_deref();

@@ -65,11 +65,7 @@ impl Engine {
             Message::Sync { number } => self.syncs.on_sync(from, number),
             Message::Synced { number } => self.syncs.on_synced(from, number),
             Message::Modes { strong } => self.on_modes(from, Some(strong)),
-            Message::Status { .. } => {
-                self.note_release(from);
-                self.write_bans.repeat();
-                self.on_modes(from, None);
-            }
+            Message::Status { .. } => self.on_modes(from, None),
             Message::Flags(flags) => self.on_flags(from, flags),
             Message::Overrides(overrides) => self.on_undated_overrides(overrides),
             Message::DatedOverrides(overrides) => self.on_overrides(overrides),

@@ -93,9 +93,7 @@ impl Served {
 impl Engine {
     /// Lets an agent express the deadlines of its requests on this agent's clock.
     pub(super) fn send_clock(&mut self, to: MemberId) {
-        if !Bug::PosesAsReleased.is(self.election.bug) {
-            self.send(to, &Message::Clock { now: self.now }, After::Nothing);
-        }
+        self.send(to, &Message::Clock { now: self.now }, After::Nothing);
     }
 
     pub(super) fn on_request(
@@ -218,8 +216,6 @@ impl Engine {
         let watcher = Watcher { agent: from, client: request.client };
         let mut outcome = Outcome::default();
         let mut reply = Reply::new(request.protocol);
-        effects.needs_one_message = from.is_some_and(|it| !self.is_upgraded(it));
-        let is_from_released = self.agreement.released_members().any(|it| from == Some(it));
         self.keyspace.select(request.db);
         let is_atomic = request.transaction.is_some() && self.keyspace.open_savepoint();
         let mut ahead = request.commands.iter();
@@ -235,8 +231,6 @@ impl Engine {
             let start = reply.bytes.len();
             let result = if is(args[0], "watch") {
                 self.watches.add(watcher, &args[1..], &self.keyspace).map(|()| reply.ok())
-            } else if is_from_released && let Err(error) = self.check_readable(&args) {
-                Err(error)
             } else {
                 self.run_in_request(request, &args, (&mut reply, effects))
             };

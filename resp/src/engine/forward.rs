@@ -18,7 +18,6 @@ use crate::bugs::Bug;
 use crate::command::args::is;
 use crate::command::{self, Error, Refusal};
 use crate::leader::{Commands, Message, Outcome, RemoteClock, Request};
-use crate::protocol::Reply;
 
 /// How long a command waits for the leader. It covers the detection of a crash and an election.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,7 +44,7 @@ pub(super) struct Requests {
     last_id: u64,
     /// No request is sent before this time.
     retry_at: Duration,
-    /// The clocks of the live agents. Those of release `fc357ba` send none.
+    /// The clocks of the live agents.
     pub(super) clocks: BTreeMap<MemberId, RemoteClock>,
 }
 
@@ -157,6 +156,7 @@ impl Engine {
         let is_due =
             is_idle && !pending.is_local && (self.requests.retry_at..start_by).contains(&self.now);
         let Some(leader) = self.election.followed().filter(|_| is_due) else { return false };
+        let Some(&clock) = self.requests.clocks.get(&leader) else { return false };
         self.requests.last_id += 1;
         let request_id = self.requests.last_id;
         let request = pending.request.clone();
@@ -165,24 +165,16 @@ impl Engine {
             None if is_small => start_by.min(self.now + FIRST_ATTEMPT_TIME),
             _ => start_by,
         };
-        let deadline = self.requests.clocks.get(&leader).map(|clock| clock.reached_by(start_by));
-        let message = match deadline {
-            Some(deadline) => Message::RequestUntil {
-                id: request_id,
-                deadline,
-                request,
-                unix_ms: self.keyspace.now_ms(),
-            },
-            None => Message::Request { id: request_id, request },
-        }
-        .encode();
+        let deadline = clock.reached_by(start_by);
+        let unix_ms = self.keyspace.now_ms();
+        let message = Message::RequestUntil { id: request_id, deadline, request, unix_ms }.encode();
         if message.len() > MESSAGE_BYTES_MAX {
             let error = format!("ERR the request exceeds {MESSAGE_BYTES_MAX} bytes; split it");
             self.fail_request(id, &Error::new(error));
             return true;
         }
         pending.sent = Some((leader, request_id));
-        pending.lapses_at = Some(deadline.map_or(self.now, |_| start_by + RESPONSE_TIME));
+        pending.lapses_at = Some(start_by + RESPONSE_TIME);
         if client.watches > 0 {
             client.watched_at = Some(leader);
         }
@@ -214,11 +206,8 @@ impl Engine {
         }
         let Some((id, _)) = self.sent_request(from, request_id) else { return };
         let Some(mut pending) = self.abandon_request(id) else { return };
-        if let Some(mut outcome) = outcome {
+        if let Some(outcome) = outcome {
             self.refusals.unanswered = None;
-            if !self.requests.clocks.contains_key(&from) {
-                name_released_leader(&mut outcome, self.election.name_of(from).unwrap_or_default());
-            }
             self.progress.is_behind |= self.progress.recovering_since.is_some();
             self.complete(id, pending, outcome);
             self.runnable.push(id);
@@ -332,23 +321,4 @@ impl Engine {
         outcome.read_keys.into_iter().for_each(|key| self.track(id, key));
         self.announce_changes(Some(id));
     }
-}
-
-/// Adds the remedy to the errors for what a leader of release `fc357ba` cannot do.
-fn name_released_leader(outcome: &mut Outcome, name: &str) {
-    const CAUSES: [&str; 3] = ["unknown command", "Unknown Redis command", "maximum allowed size"];
-    let (mut all, mut lengths) = (Reply::default(), Vec::new());
-    for reply in outcome.replies() {
-        let (start, error) =
-            (all.bytes.len(), reply.strip_prefix(b"-").map(String::from_utf8_lossy));
-        match error.filter(|error| CAUSES.iter().any(|cause| error.contains(cause))) {
-            Some(error) => all.error(&format!(
-                "{}; the agent {name} runs an earlier release; upgrade it",
-                error.trim_end()
-            )),
-            None => all.raw(reply),
-        }
-        lengths.push(all.bytes.len() - start);
-    }
-    (outcome.replies, outcome.lengths) = (all.bytes, lengths);
 }

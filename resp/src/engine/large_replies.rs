@@ -68,7 +68,7 @@ impl Engine {
 
     /// Keeps back all but the first piece of large replies.
     pub(super) fn split_replies(&mut self, to: MemberId, id: u64, outcome: &mut Outcome) {
-        if outcome.replies.len() >= SPLIT_BYTES_MIN && self.is_upgraded(to) {
+        if outcome.replies.len() >= SPLIT_BYTES_MIN {
             let first = outcome.replies[..PIECE_BYTES].to_vec();
             let replies = std::mem::replace(&mut outcome.replies, first);
             let transfer = Transfer { replies, sent: PIECE_BYTES, sent_at: self.extension.now() };

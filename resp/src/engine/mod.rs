@@ -17,7 +17,7 @@
 //! | `scripting`, `blocking`, `pubsub`, `tracking`, `replicas` | The commands of those names |
 //! | `modes`, `strong` | Finds the requests to strong databases, and runs them |
 //! | `agreement`, `overrides` | The settings that must be equal on all agents, and their changes |
-//! | `regions`, `earlier_release` | Keep other regions and older agents from destroying keys |
+//! | `regions` | Keeps other regions from destroying keys |
 //! | `survey` | Runs `CLIENT` subcommands on all agents |
 //! | `monitor` | The time and number of calls of each command |
 //! | `refusals` | Reports lasting refusals as findings |
@@ -31,7 +31,6 @@ mod blocking;
 mod client;
 mod connection;
 mod dispatch;
-mod earlier_release;
 mod events;
 mod execute;
 mod forward;
@@ -223,7 +222,6 @@ pub(crate) struct Engine {
     agreement: agreement::Agreement,
     overrides: overrides::Overrides,
     regions: regions::Regions,
-    write_bans: earlier_release::WriteBans,
     surveys: survey::Surveys,
     monitor: monitor::Monitor,
     refusals: refusals::Refusals,
@@ -248,7 +246,7 @@ impl Engine {
         let (mut rng, now) = (fastrand::Rng::with_seed(seed), extension.now());
         let mut keyspace = Keyspace::new(rng.u64(..));
         keyspace.push_offset = seed as u16 | 1;
-        keyspace.limits.value_bytes = config.max_request_bytes.min(MESSAGE_BYTES_MAX);
+        keyspace.value_bytes_max = config.max_request_bytes.min(MESSAGE_BYTES_MAX);
         Self {
             keyspace,
             scripts: Scripts::new(config.script_timeout, config.script_memory_bytes),
@@ -283,7 +281,6 @@ impl Engine {
             syncs: replicas::Syncs::default(),
             agreement: agreement::Agreement::default(),
             regions: regions::Regions::default(),
-            write_bans: earlier_release::WriteBans::default(),
             surveys: survey::Surveys::default(),
             monitor: monitor::Monitor::default(),
             refusals: refusals::Refusals::default(),
@@ -322,7 +319,6 @@ impl Engine {
                 .chain(self.lasting_refusals())
                 .cloned()
                 .chain(self.keyspace.fallback_finding())
-                .chain(self.format_finding())
                 .chain(self.keyspace.conflicts())
                 .collect(),
             ..self.counters.clone()

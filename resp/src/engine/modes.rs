@@ -2,7 +2,7 @@
 //!
 //! An agent with strong databases announces them before its first status. Another agent refuses
 //! commands on a database that only the announcer treats as strong, because serving its replica
-//! would split the database in two. Earlier releases ignore the announcement.
+//! would split the database in two.
 
 use std::collections::BTreeMap;
 

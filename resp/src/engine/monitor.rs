@@ -137,7 +137,7 @@ impl Engine {
         let replies = outcome.replies().filter(|_| !outcome.is_aborted);
         for (index, (mut args, reply)) in pending.request.commands.iter().zip(replies).enumerate() {
             run.add(Usage::call(Duration::ZERO, reply.starts_with(b"-")));
-            // A leader of release `fc357ba` sends no times.
+            // A refusal has no times.
             let Some(time) =
                 outcome.details.times.get(index).copied().unwrap_or(Some(Duration::ZERO))
             else {

@@ -51,11 +51,8 @@ impl Overrides {
 }
 
 impl Engine {
-    /// Applies a `CONFIG SET` of this agent's client, or of an agent of release `fc357ba`.
+    /// Applies a `CONFIG SET` of this agent's client, or one from a [`Message::Configure`].
     pub(super) fn override_settings(&mut self, settings: Vec<(String, String)>) {
-        if Bug::PosesAsReleased.is(self.election.bug) {
-            return admin::apply_shared(&mut self.config, &settings);
-        }
         let versions = self.overrides.latest.values().map(|(it, _)| it.version.saturating_add(1));
         let version = versions.fold(self.keyspace.now_ms(), i64::max);
         self.on_undated_overrides(
@@ -123,7 +120,6 @@ impl Engine {
             admin::differences(&self.overrides.initial, &self.config).map(describe).collect();
         self.keyspace.events = self.config.keyspace_events;
         self.agreement.configure(&self.overrides);
-        self.write_bans.repeat();
         self.compare_settings();
     }
 
@@ -136,26 +132,18 @@ impl Engine {
 
     /// Tells all agents of a client's `CONFIG SET`. The channel is ordered, so the leader knows
     /// before this agent's next write.
-    pub(super) fn announce_overrides(&mut self, settings: Vec<(String, String)>) {
-        let released = Message::Configure { settings };
+    pub(super) fn announce_overrides(&mut self) {
         for to in self.election.members().collect::<Vec<_>>() {
-            if self.requests.clocks.contains_key(&to) {
-                self.send_overrides(to);
-            } else {
-                self.send(to, &released, After::Nothing);
-            }
+            self.send_overrides(to);
         }
     }
 
-    /// Sends both forms, because the receiver's release may not be known yet.
     fn send_overrides(&mut self, to: MemberId) {
-        let (mut dated, mut undated) = (BTreeMap::new(), BTreeMap::new());
+        let mut dated = BTreeMap::new();
         for (name, (it, at)) in self.overrides.active() {
             let age = it.age.saturating_add(self.now.saturating_sub(*at));
             dated.insert(name.clone(), Override { age, ..it.clone() });
-            undated.insert(name.clone(), (it.version, it.value.clone()));
         }
         self.send(to, &Message::DatedOverrides(dated), After::Nothing);
-        self.send(to, &Message::Overrides(undated), After::Nothing);
     }
 }

@@ -178,7 +178,6 @@ impl Engine {
             self.extension.write(self.keyspace.take_journal());
         }
         self.step_draining();
-        self.restrain_released_agents();
         self.step_election();
         self.step_leaving();
         self.step_census();

@@ -5,7 +5,8 @@
 //!
 //! A notice is a hidden entry without a metadata tag, which the index of every release skips. Its
 //! key is [`PREFIX`] and the region's name. Its value is the limit in decimal, or 0 if there is
-//! none, a space and the policy's name.
+//! none, a space and the policy's name. A space and [`KEEPS_PACKED`] follow, unless the region may
+//! have a leader of 0.1.3 that unpacks collections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::leader::MAJORITY_WAIT;
 
 /// It begins like the key of an element, so watchers skip it. Its last byte is the format version.
 const PREFIX: &[u8] = b"\0eweft.memory\x01";
+const KEEPS_PACKED: &str = "packs";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// A region counts for as long as it does for expiry after its link has failed.
 const TTL: Duration = MAJORITY_WAIT.saturating_add(RENEWAL_INTERVAL);
@@ -35,7 +37,7 @@ pub(super) struct Regions {
     /// The limit and the policy on which this region's agents agree.
     pub(super) settings: MemorySettings,
     /// The notices in each database, by region, with their deadlines.
-    notices: [BTreeMap<String, (MemorySettings, Duration)>; DATABASES],
+    notices: [BTreeMap<String, (Notice, Duration)>; DATABASES],
     next_write: Duration,
     /// The number of batches that began with notices.
     pub(super) batches: u64,
@@ -49,16 +51,30 @@ pub(super) struct MemorySettings {
     pub(super) policy: Eviction,
 }
 
-impl MemorySettings {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Notice {
+    settings: MemorySettings,
+    /// Whether every agent of the region leaves packed collections as they are.
+    keeps_packed: bool,
+}
+
+impl Notice {
     /// A later release may add words, or a policy, which then counts as `noeviction`.
     fn decode(value: &[u8]) -> Option<Self> {
         let mut words = str::from_utf8(value).ok()?.split(' ');
         let max_bytes = words.next()?.parse().ok()?;
-        Some(Self { max_bytes, policy: words.next()?.parse().unwrap_or_default() })
+        let policy = words.next()?.parse().unwrap_or_default();
+        let keeps_packed = words.any(|word| word == KEEPS_PACKED);
+        Some(Self { settings: MemorySettings { max_bytes, policy }, keeps_packed })
     }
 
     fn encode(self) -> String {
-        format!("{} {}", self.max_bytes, self.policy)
+        let MemorySettings { max_bytes, policy } = self.settings;
+        if self.keeps_packed {
+            format!("{max_bytes} {policy} {KEEPS_PACKED}")
+        } else {
+            format!("{max_bytes} {policy}")
+        }
     }
 }
 
@@ -67,11 +83,18 @@ impl Regions {
     pub(super) fn observe(&mut self, db: usize, entry: &Entry, deadline: Option<Duration>) {
         if let Some(region) = entry.key().strip_prefix(PREFIX)
             && entry.tags().eq([HIDDEN_TAG])
-            && let Some(notice) = MemorySettings::decode(entry.value()).zip(deadline)
+            && let Some(notice) = Notice::decode(entry.value()).zip(deadline)
             && self.notices[db].len() < REGIONS_MAX
         {
             self.notices[db].insert(String::from_utf8_lossy(region).into_owned(), notice);
         }
+    }
+
+    /// Returns whether the leader of another region may unpack the collections that it receives.
+    pub(super) fn has_unpacking_region(&self) -> bool {
+        let mut notices = self.notices.iter().flatten();
+        notices
+            .any(|(region, (notice, _))| !notice.keeps_packed && Some(region) != self.own.as_ref())
     }
 }
 
@@ -101,7 +124,8 @@ impl Engine {
         for (notices, allowed) in notices.iter_mut().zip(&mut self.keyspace.allowed_eviction) {
             notices.retain(|_, (_, deadline)| self.now < *deadline);
             *allowed = Eviction::AllKeysLru;
-            for (region, (there, _)) in notices.iter().filter(|(region, _)| *region != own) {
+            for (region, (notice, _)) in notices.iter().filter(|(region, _)| *region != own) {
+                let there = &notice.settings;
                 if !Bug::IgnoresOtherRegions.is(self.election.bug) {
                     *allowed = allowed.within(there.policy);
                 }
@@ -120,14 +144,16 @@ impl Engine {
         let Some(own) = regions.own.as_ref().filter(|_| self.now >= regions.next_write) else {
             return;
         };
+        let keeps_packed = !self.agreement.has_unpacking_agent();
+        let current = Notice { settings: regions.settings, keeps_packed };
         for db in 0..DATABASES {
             let (notice, has_keys) = (regions.notices[db].get(own), self.keyspace.counts(db).0 > 0);
-            let is_outdated = notice.is_some_and(|(settings, _)| *settings != regions.settings);
+            let is_outdated = notice.is_some_and(|(written, _)| *written != current);
             let is_due = notice.is_none_or(|(_, deadline)| *deadline < self.now + MAJORITY_WAIT);
             if is_outdated || has_keys && is_due {
                 regions.batches += u64::from(self.keyspace.journal_bytes() == 0);
                 regions.next_write = self.now + WRITE_INTERVAL;
-                let (key, value) = ([PREFIX, own.as_bytes()].concat(), regions.settings.encode());
+                let (key, value) = ([PREFIX, own.as_bytes()].concat(), current.encode());
                 let options =
                     SetOptions { ttl: Some(TTL), tags: &[HIDDEN_TAG], keeps_version: false };
                 let batch = self.keyspace.journal();
@@ -163,8 +189,12 @@ mod tests {
     fn notice_keeps_its_encoding() {
         let settings = MemorySettings { max_bytes: 7, policy: Eviction::VolatileLru };
         assert!(PREFIX.starts_with(weft::extension::ELEMENT_PREFIX));
-        assert_eq!(settings.encode(), "7 volatile-lru");
-        assert_eq!(MemorySettings::decode(b"7 volatile-lru later"), Some(settings));
-        assert_eq!(MemorySettings::decode(b"0 later-policy"), Some(MemorySettings::default()));
+        for (keeps_packed, text) in [(false, "7 volatile-lru"), (true, "7 volatile-lru packs")] {
+            let notice = Notice { settings, keeps_packed };
+            assert_eq!(notice.encode(), text);
+            assert_eq!(Notice::decode(text.as_bytes()), Some(notice));
+            assert_eq!(Notice::decode(format!("{text} later").as_bytes()), Some(notice));
+        }
+        assert_eq!(Notice::decode(b"0 later-policy").unwrap().settings, MemorySettings::default());
     }
 }

@@ -41,7 +41,7 @@ struct Survey {
 impl Engine {
     /// Replies with the sum of this agent's result and those of the others.
     pub(super) fn survey(&mut self, client: ClientId, args: &[&[u8]], tally: Tally) {
-        let can_answer = |&it: &MemberId| self.is_upgraded(it) && self.election.is_reachable(it);
+        let can_answer = |&it: &MemberId| self.election.is_reachable(it);
         let awaited: BTreeSet<_> = self.election.members().filter(can_answer).collect();
         // A command within a transaction cannot wait, and an ID names only one connection.
         let is_queued = self.clients[client].last_command.1 == "exec";

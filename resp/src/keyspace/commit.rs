@@ -11,19 +11,16 @@ use super::database::Database;
 use super::folded::Folded;
 use super::layout::{Element, Kind, Metadata, header_value};
 use super::record::Record;
-use super::table::{SHARDS, leads_to};
+use super::table::leads_to;
 use super::undo::Step;
 use super::{Keyspace, OpenCollection, millis};
 use crate::bugs::Bug;
-use crate::config::{DATABASES, Events};
-
-/// The size of the journal at which a step of unpacking ends: a few milliseconds of work.
-const UNPACKED_BYTES_PER_STEP: usize = 128 << 10;
+use crate::config::Events;
 
 /// Which collections a leader packs into their headers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Packing {
-    /// None, because some agent may be unable to read them.
+    /// None, because a leader of 0.1.3 would unpack them. Tests compare the others with it.
     #[default]
     Never,
     /// Only those that it creates, because another leader may exist.
@@ -71,25 +68,10 @@ impl Keyspace {
         }
     }
 
-    /// Returns whether there are keys that cannot be converted for release `fc357ba`.
-    pub(crate) fn has_streams_or_large(&self) -> bool {
-        self.databases.iter().any(|it| it.streams > 0) || self.parts.iter().any(|it| !it.is_empty())
-    }
-
-    /// Returns whether an agent of release `fc357ba` would miss some collections.
-    pub(crate) fn has_packed(&self) -> bool {
-        self.databases.iter().any(|database| database.packed > 0)
-    }
-
     /// Returns whether removing an element from a key would add an entry, to hide it in the base.
     pub(crate) fn grows_by_removal(&self, key: &[u8]) -> bool {
         let Some(header) = self.live(key).filter(|it| !it.base().is_empty()) else { return false };
         self.packing != Packing::Always || self.doubts_restored() && header.is_inherited()
-    }
-
-    /// Returns whether unpacking leaves an eighth of the memory limit for writes.
-    pub(crate) fn has_room_to_unpack(&self) -> bool {
-        self.agreed_limit.is_none_or(|(max_bytes, _)| self.used_bytes() < max_bytes - max_bytes / 8)
     }
 
     /// Tries to fold or pack a collection that has entries. Returns `false` if none is left.
@@ -136,28 +118,6 @@ impl Keyspace {
         self.fold_edited();
     }
 
-    /// Unpacks the next few collections, if none may be packed.
-    pub(super) fn unpack_some(&mut self) {
-        for _ in 0..SHARDS {
-            if self.packing != Packing::Never || !self.has_packed() || !self.has_room_to_unpack() {
-                return;
-            }
-            for db in 0..DATABASES {
-                let headers = self.databases[db].table.shard(self.next_unpacked);
-                let packed = headers.filter(|it| !it.base().is_empty());
-                for (kind, id) in Vec::from_iter(packed.filter_map(Record::collection)) {
-                    self.databases[db].body(kind, id);
-                    self.unpack(db, id, true);
-                    self.journal.batch.end_group();
-                }
-            }
-            self.next_unpacked = (self.next_unpacked + 1) % SHARDS;
-            if self.journal_bytes() >= UNPACKED_BYTES_PER_STEP {
-                return;
-            }
-        }
-    }
-
     /// Journals the edits of a collection as entries.
     pub(super) fn write_edits(&mut self, db: usize, id: u64) {
         let is_restored = self.is_restored(db, id);
@@ -197,7 +157,7 @@ impl Keyspace {
             }
             self.write_edits(db, id);
             if may_rewrite && has_base {
-                self.unpack(db, id, false);
+                self.unpack(db, id);
             }
             self.databases[db].settle(id);
             if is_new
@@ -255,7 +215,7 @@ impl Keyspace {
             self.write_edits(db, id);
         }
         let contents = self.databases[db].take_body(id).filter(|_| had_entries);
-        let old = self.rewrite_header(db, key, base, false);
+        let old = self.rewrite_header(db, key, base);
         if let Some(contents) = contents {
             self.journal.delete_elements(db, id, &contents);
             self.undo.record(db, || Step::RemovedBody(id, contents));
@@ -264,7 +224,7 @@ impl Keyspace {
     }
 
     /// Moves the elements of a body's base to entries.
-    fn unpack(&mut self, db: usize, id: u64, keeps_version: bool) {
+    fn unpack(&mut self, db: usize, id: u64) {
         let Some(body) = self.databases[db].bodies.get_mut(&id) else { return };
         let (owners, target) = (body.owners.clone(), (body.contents.collection.kind(), id));
         let Some(header) = owners.iter().min() else { return };
@@ -275,7 +235,7 @@ impl Keyspace {
         let overlay = body.contents.overlay.take();
         // The first owner provides the base, so it must lose it before the others change.
         for key in std::iter::once(header).chain(owners.iter().filter(|&key| key != header)) {
-            let old = self.rewrite_header(db, key, &[], keeps_version);
+            let old = self.rewrite_header(db, key, &[]);
             self.undo.record_insertion(db, key, old);
         }
         self.undo.record(db, || Step::Overlaid(target.0, id, overlay));
@@ -283,13 +243,7 @@ impl Keyspace {
     }
 
     /// Gives a header another base, and returns the old header.
-    pub(super) fn rewrite_header(
-        &mut self,
-        db: usize,
-        key: &[u8],
-        base: &[u8],
-        keeps_version: bool,
-    ) -> Option<Record> {
+    fn rewrite_header(&mut self, db: usize, key: &[u8], base: &[u8]) -> Option<Record> {
         let old = self.databases[db].table.get(key)?;
         let ((kind, id), expires_at) = (old.collection()?, old.metadata().expires_at);
         let header = Record::owned(
@@ -298,7 +252,7 @@ impl Keyspace {
             Metadata::key(kind, expires_at),
             old.deadline,
         );
-        self.journal.rewrite(db, &header, keeps_version, self.now);
+        self.journal.rewrite(db, &header, false, self.now);
         self.databases[db].insert(header, self.now)
     }
 }

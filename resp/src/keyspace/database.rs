@@ -47,7 +47,6 @@ pub(super) struct Database {
     pub(super) contested: BTreeMap<u64, Kind>,
     /// The number of headers with a base.
     pub(super) packed: usize,
-    pub(super) streams: usize,
     /// The [memory](super::memory) that the keys take.
     pub(super) stored_bytes: usize,
     /// The number of keys that have a deadline.
@@ -125,7 +124,6 @@ impl Database {
             loose: BTreeSet::new(),
             contested: BTreeMap::new(),
             packed: 0,
-            streams: 0,
             stored_bytes: 0,
             expiring: 0,
             hollow,
@@ -166,7 +164,6 @@ impl Database {
         let Some((kind, id)) = record.collection() else {
             return self.table.insert(record).inspect(|old| self.release(old));
         };
-        self.streams += usize::from(kind == Kind::Stream);
         self.packed += usize::from(!record.base().is_empty());
         if self.table.header_of((kind, id)).is_some_and(Record::is_inherited) {
             record.mark_inherited();
@@ -194,7 +191,6 @@ impl Database {
         self.stored_bytes -= record.stored_bytes();
         self.expiring -= usize::from(record.deadline != NEVER);
         let Some((kind, id)) = record.collection() else { return };
-        self.streams -= usize::from(kind == Kind::Stream);
         self.packed -= usize::from(!record.base().is_empty());
         if let Some(folded) = self.folded.remove(&id) {
             self.bodies.extend(Body::new(kind, Some(record), Some(folded)).map(|body| (id, body)));

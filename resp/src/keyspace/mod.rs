@@ -21,7 +21,6 @@ mod hollow;
 #[cfg(feature = "strong")]
 mod image;
 mod journal;
-mod later_format;
 mod layout;
 mod memory;
 mod messages;
@@ -91,14 +90,6 @@ pub(crate) enum Ttl {
     At(i64),
 }
 
-/// The limits on the sizes and types that commands may store.
-#[derive(Clone, Debug)]
-pub(crate) struct Limits {
-    pub(crate) value_bytes: usize,
-    /// The name of an agent of release `fc357ba`, which has neither streams nor large elements.
-    pub(crate) released: Option<String>,
-}
-
 /// The content of a key.
 #[derive(Clone, Copy)]
 pub(crate) enum Value<'a> {
@@ -143,7 +134,8 @@ pub(crate) struct Keyspace {
     reads: RefCell<Vec<Read>>,
     reads_taken_at: u64,
     pub(crate) reports_reads: bool,
-    pub(crate) limits: Limits,
+    /// The longest value, field or member that commands may split into parts.
+    pub(crate) value_bytes_max: usize,
     /// Whether the current command changes only the groups or the history of streams.
     pub(crate) spares_watches: bool,
     touched: Touched,
@@ -158,8 +150,6 @@ pub(crate) struct Keyspace {
     pub(crate) push_offset: u16,
     busy_lists: BusyLists,
     conflicts: Conflicts,
-    /// The shard whose collections are unpacked next, if none may be packed.
-    next_unpacked: usize,
     /// When the index was built.
     loaded_at: u64,
     /// The number of sweeps so far, which selects the part that the next one visits.
@@ -212,7 +202,7 @@ impl Keyspace {
             reads: RefCell::default(),
             reads_taken_at: 0,
             reports_reads: false,
-            limits: Limits { value_bytes: REQUEST_BYTES_DEFAULT, released: None },
+            value_bytes_max: REQUEST_BYTES_DEFAULT,
             spares_watches: false,
             touched: Touched::default(),
             undo: UndoLog::default(),
@@ -222,7 +212,6 @@ impl Keyspace {
             push_offset: 0,
             busy_lists: BusyLists::default(),
             conflicts: Conflicts::default(),
-            next_unpacked: 0,
             loaded_at: 0,
             sweeps: 0,
             agreed_limit: None,

@@ -102,15 +102,6 @@ impl Whole {
 }
 
 impl Parts {
-    pub(super) fn is_empty(&self) -> bool {
-        self.stubs.is_empty()
-    }
-
-    /// Returns whether the collection with this ID has a large element.
-    pub(super) fn has_element_of(&self, id: u64) -> bool {
-        self.by_serial.values().flat_map(|it| &it.stub).any(|(stub, _)| stub.collection.1 == id)
-    }
-
     /// Notes that an entry was set or removed. Returns the effect on a large element, if it `is_wanted`.
     pub(super) fn observe(
         &mut self,

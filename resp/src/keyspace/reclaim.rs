@@ -76,7 +76,6 @@ impl Keyspace {
     /// [deletions](Self::delete_some).
     pub(crate) fn continue_work(&mut self) {
         self.pack_quiet_lists();
-        self.unpack_some();
         for (db, parts) in self.parts.iter_mut().enumerate() {
             while let Some(dead) = parts.take_dead() {
                 dead.for_each(|part| self.journal.delete_hidden(db, part.key()));

@@ -5,7 +5,7 @@
 //! writer saw. If a newer base differs, the leader supersedes the entry before its next command.
 //!
 //! The tag is [`TAG_PREFIX`], the format version, and a 32-bit digest of the packed value if there
-//! was one. Earlier releases ignore it.
+//! was one.
 
 use std::mem::take;
 

@@ -231,13 +231,6 @@ impl Election {
         self.on_pause();
     }
 
-    /// Moves ahead of every agent that has taken its rank in the ordinary way.
-    pub(crate) fn step_forward(&mut self) {
-        if self.rank.is_some_and(|rank| rank > 0) {
-            self.set_rank(Some(0));
-        }
-    }
-
     /// Handles a pause of this process, during which another agent may have led.
     pub(crate) fn on_pause(&mut self) {
         if Bug::IgnoresPauses.is(self.bug) {

@@ -27,7 +27,7 @@ pub(crate) enum Message {
     Promise { epoch: u64 },
     /// The sender leads. Delivered after all records that the sender has.
     Begin,
-    /// Asks the leader to execute commands.
+    /// A `RequestUntil` without a deadline. Only 0.1.3 sends it, if it lacks the receiver's clock.
     Request { id: u64, request: Request },
     /// Delivered after the leader's records. Without an outcome, nothing was executed.
     Response { id: u64, outcome: Option<Outcome> },
@@ -37,21 +37,22 @@ pub(crate) enum Message {
     Sync { number: u64 },
     /// The sender has everything that preceded this `Sync`.
     Synced { number: u64 },
-    /// The parameters and values of a `CONFIG SET` on the sender.
+    /// The parameters and values of a `CONFIG SET` on the sender. Only 0.1.3 sends it, if it lacks
+    /// the receiver's clock.
     Configure { settings: Vec<(String, String)> },
     /// Whether each database is strong on the sender. Precedes its status, unless none is.
     Modes { strong: [bool; DATABASES] },
     /// The time on the sender's monotonic clock. Precedes its first status and the refusal of a
-    /// request that has lapsed, and is a leader's heartbeat.
+    /// request that has lapsed, and is a leader's heartbeat. Without it, 0.1.3 limits the sender.
     Clock { now: Duration },
-    /// Replaces `Request` once the receiver has sent its clock, on which the deadline is measured.
+    /// Asks the leader to execute commands. The deadline is measured on the receiver's clock, and
     /// `unix_ms` is the time on the sender's wall clock.
     RequestUntil { id: u64, deadline: Duration, request: Request, unix_ms: i64 },
     /// The namespace of each database on the sender, and its shared `CONFIG` parameters with their
     /// values. Precedes a status that has a rank.
     Settings { namespaces: Vec<String>, settings: Vec<(String, String)> },
-    /// The version and value of each parameter that `CONFIG SET` has changed. Replaces `Configure`
-    /// once the receiver has sent its clock.
+    /// The version and value of each parameter that `CONFIG SET` has changed. Only 0.1.3 sends it,
+    /// after `DatedOverrides`.
     Overrides(BTreeMap<String, (i64, String)>),
     /// Keys that the clients of a follower have read.
     Reads(Vec<Read>),
@@ -59,10 +60,10 @@ pub(crate) enum Message {
     Subscribers { replaces: bool, counts: Vec<SubscriberCount> },
     /// Acknowledges `Subscribers`.
     SubscribersCounted,
-    /// Precedes the sender's first status and its `Settings`, and shows that it knows the variants
-    /// below. Release `03dc0ac3` does not.
+    /// Precedes the sender's first status and its `Settings`. Without it, 0.1.3 sends neither
+    /// pieces nor surveys.
     Flags(Flags),
-    /// The overrides by parameter. Precedes `Overrides`, which then changes nothing.
+    /// The effects of `CONFIG SET`, by parameter.
     DatedOverrides(BTreeMap<String, Override>),
     /// Asks for more of a `Response` whose replies are shorter than their lengths.
     NextPiece { id: u64 },
@@ -184,7 +185,7 @@ pub(crate) struct Outcome {
     pub(crate) read_keys: Vec<Box<[u8]>>,
     /// The digest of each changed key's new value.
     pub(crate) digests: BTreeMap<Vec<u8>, u64>,
-    /// Follows the message unless it is empty, because release `fc357ba` sends none.
+    /// Follows the message unless it is empty.
     #[serde(skip)]
     pub(crate) details: Details,
 }

@@ -1,10 +1,10 @@
 //! `DUMP` and `RESTORE`.
 
-use crate::command::args::{check_member, check_upgraded, check_value_len, integer, is};
+use crate::command::args::{check_member, check_value_len, integer, is};
 use crate::command::context::Context;
 use crate::command::error::Error;
 use crate::config::Events;
-use crate::keyspace::{AnyCollection, Keyspace, Ttl};
+use crate::keyspace::{Keyspace, Ttl};
 use crate::rdb::{self, Invalid, Loaded};
 
 /// How many times the size of the largest request a compressed payload may expand to.
@@ -56,7 +56,7 @@ pub(super) fn restore(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error>
         0 => None,
         ttl => Some(if options.is_absolute { ttl } else { now_ms.saturating_add(ttl) }),
     };
-    let bytes_max = cx.keys.limits.value_bytes.saturating_mul(EXPANSION_MAX);
+    let bytes_max = cx.keys.value_bytes_max.saturating_mul(EXPANSION_MAX);
     let loaded = rdb::restore(args[3], bytes_max).map_err(refusal)?;
     check_sizes(cx.keys, &loaded)?;
     let existed = cx.keys.remove(key);
@@ -83,9 +83,6 @@ fn check_sizes(keys: &Keyspace, loaded: &Loaded) -> Result<(), Error> {
         Loaded::String(value) => return check_value_len(keys, value.len()),
         Loaded::Collection(collection) => collection,
     };
-    if matches!(collection, AnyCollection::Stream(_)) {
-        check_upgraded(keys, format_args!("streams are not available"))?;
-    }
     let mut result = Ok(());
     collection.elements().for_each_element(&mut |name, value| {
         if result.is_ok() {

@@ -4,7 +4,7 @@ use super::syntax::{
     parse_count, parse_end, parse_id, parse_ids, parse_number, parse_start, write_entries, write_id,
 };
 use super::trim::Trim;
-use crate::command::args::{check_upgraded, integer, is};
+use crate::command::args::{integer, is};
 use crate::command::context::Context;
 use crate::command::error::Error;
 use crate::config::Events;
@@ -47,7 +47,6 @@ pub(super) fn get_or_create<'a>(
     keys: &'a mut Keyspace,
     key: &[u8],
 ) -> Result<&'a mut Stream, Error> {
-    check_upgraded(keys, format_args!("streams are not available"))?;
     let stream = keys.get_or_create::<Stream>(key)?;
     if stream.len() == 0 {
         stream.set_history(Some(History::default()));

@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn strings_cannot_outgrow_the_value_limit() {
         let mut session = Session::new();
-        session.keys.limits.value_bytes = VALUE_BYTES_MAX;
+        session.keys.value_bytes_max = VALUE_BYTES_MAX;
         let full = format!(":{VALUE_BYTES_MAX}");
         assert_eq!(session.run(&format!("SETRANGE k {} x", VALUE_BYTES_MAX - 1)), full);
         assert!(session.run("APPEND k x").starts_with("-ERR"));

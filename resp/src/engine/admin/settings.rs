@@ -207,8 +207,8 @@ fn set(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
         shared.map(|parameter| (parameter.name.to_owned(), (parameter.get)(&config))).collect();
     engine.config = config;
     if !settings.is_empty() {
-        engine.override_settings(settings.clone());
-        engine.announce_overrides(settings);
+        engine.override_settings(settings);
+        engine.announce_overrides();
     }
     engine.clients[id].output.reply.ok();
     Ok(())

@@ -78,7 +78,7 @@ impl Census {
 }
 
 impl Engine {
-    /// Includes an agent that understands these messages.
+    /// Includes an agent that has been heard from.
     pub(in crate::engine) fn add_to_census(&mut self, member: MemberId) {
         self.subscribers.census.agents.entry(member).or_default();
     }

@@ -5,7 +5,6 @@ use weft::sim::PeerAt;
 use super::cluster::{Cluster, ConnectionId, Settings};
 use super::guarantees::three_agents;
 use super::one_server::check;
-use super::storage::start_released;
 use super::value::Value::{Integer, Null};
 use super::{millis, seconds};
 use crate::bugs::Bug;
@@ -58,9 +57,8 @@ fn id_names_the_same_connection_on_every_agent() {
 }
 
 #[test]
-fn list_waits_neither_for_an_earlier_release_nor_long_for_a_stalled_agent() {
+fn list_does_not_wait_long_for_a_stalled_agent() {
     let (mut cluster, [here, there, stalled]) = three_agents(Settings::default());
-    start_released(&mut cluster);
     cluster.converge().unwrap();
     worker(&mut cluster, there, "a");
     let (_, id) = worker(&mut cluster, stalled, "b");

@@ -170,7 +170,7 @@ impl Cluster {
         let mut engine = Engine::new(config, name, extension, Box::new(NoCaches), seed);
         (engine.election.bug, engine.keyspace.bug) = (settings.bug, settings.bug);
         if settings.has_low_value_limit {
-            engine.keyspace.limits.value_bytes = 0;
+            engine.keyspace.value_bytes_max = 0;
         }
         #[cfg(feature = "strong")]
         let engine = engine.with_group(self.join_group(peer, Arc::clone(&woken).into()));
@@ -225,6 +225,14 @@ impl Cluster {
     pub(super) fn crash(&mut self, peer: PeerAt) {
         self.sim.crash(peer);
         self.remove(peer);
+    }
+
+    /// Replaces the bug of all running agents.
+    pub(super) fn inject(&mut self, bug: Option<Bug>) {
+        for agent in self.agents.values_mut() {
+            agent.engine.election.bug = bug;
+            agent.engine.keyspace.bug = bug;
+        }
     }
 
     /// Begins a graceful shutdown. The peer leaves the mesh once its engine has left.

@@ -7,9 +7,7 @@ use super::guarantees::partition;
 use super::value::Value::{self, Integer};
 use super::{millis, seconds};
 use crate::bugs::Bug;
-use crate::config::{Config, Eviction};
-use crate::engine::testing::Fleet;
-use crate::keyspace::Packing;
+use crate::config::Eviction;
 
 const HASHES: usize = 100;
 
@@ -281,15 +279,6 @@ fn stream_entries_that_another_leader_displaces_are_reported() {
         let is_reported = |agent| cluster.reports(agent, "redis_stream_conflict");
         assert_eq!(is_reported(leader), is_lost, "{theirs}");
         assert!(is_lost || !is_reported(alone));
-    }
-}
-
-#[test]
-fn regions_pack_new_collections_once_they_are_declared_upgraded() {
-    for (regions_upgraded, expected) in [(false, Packing::Never), (true, Packing::New)] {
-        let mut fleet = Fleet::new(1, &Config { regions_upgraded, ..Config::default() });
-        fleet.engines[0].choose_packing(true);
-        assert_eq!(fleet.engines[0].keyspace.packing, expected);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, Settings};
 use super::guarantees::{partition, three_agents, write_everywhere};
-use super::storage::{random_text, start_released};
+use super::storage::random_text;
 use super::value::Value::{self, Integer};
 use super::{millis, seconds};
 use crate::bugs::Bug;
@@ -109,23 +109,6 @@ fn large_messages_arrive_whole_and_in_order() {
     for (channel, text) in messages {
         assert!(cluster.reply(subscriber).items()[2..] == [channel.into(), text.into()]);
     }
-}
-
-#[test]
-fn refusals_name_the_agent_of_an_earlier_release() {
-    let mut cluster = Cluster::new(1, 1, Settings::default());
-    let (leader, released) = (cluster.agents()[0], start_released(&mut cluster));
-    cluster.converge().unwrap();
-    let commands =
-        [&writes('a')[..], &["XADD s * f v".into(), format!("PUBLISH c {}", "m".repeat(70_000))]]
-            .concat();
-    for reply in cluster.pipeline(leader, &commands) {
-        assert!(matches!(reply, Value::Error(text) if text.contains("agent agent-1-1 runs")));
-    }
-    assert_eq!(cluster.call(leader, "DBSIZE"), Integer(0));
-    cluster.leave(released);
-    cluster.run_for(seconds(5));
-    assert!(!cluster.pipeline(leader, &commands).iter().any(|reply| reply.is_error("")));
 }
 
 #[test]

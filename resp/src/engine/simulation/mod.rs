@@ -19,7 +19,7 @@
 //! | `edits` | Edits that avoid rewriting their key, through restarts and partitions |
 //! | `one_server` | Subscribers, reads, events, settings and statistics on any agent |
 //! | `client_list`, `changed_flags`, `large_replies` | The same for connections, flags and replies |
-//! | `earlier_release`, `regions` | An older agent or another region destroys no data |
+//! | `regions` | Another region destroys no data, and edits of packed collections merge |
 //! | `strong` | Strong databases: their commands, limits and behaviour under faults |
 //!
 //! A failure names its seed. To repeat it, run `TEST_SEEDS=17..18 scripts/test.sh resp TEST`.
@@ -31,7 +31,6 @@ mod client_list;
 mod cluster;
 mod consumers;
 mod crashes;
-mod earlier_release;
 mod edits;
 mod guarantees;
 mod history;

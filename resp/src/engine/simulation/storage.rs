@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use weft::sim::PeerAt;
 use weft_test_support::seeds::long_sweep;
 
 use super::cluster::{Cluster, Settings};
@@ -39,26 +38,20 @@ pub(super) fn random_text(len: usize) -> String {
     (0..len).map(|_| rng.alphanumeric()).collect()
 }
 
-pub(super) fn start_released(cluster: &mut Cluster) -> PeerAt {
-    cluster.settings.bug = Some(Bug::PosesAsReleased);
-    let peer = cluster.start(cluster.sim.hosts());
-    cluster.settings.bug = None;
-    peer
-}
-
 #[test]
 fn packing_changes_no_reply_and_no_agents_data() {
     for seed in long_sweep(0..1, 0..3) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (mut cluster, agents) = three_agents(Settings::default());
-        let mut unpacked = Cluster::new(1, 1, Settings::default());
-        let reference = start_released(&mut unpacked);
-        unpacked.converge().unwrap();
+        let oracle = Settings { bug: Some(Bug::NeverPacks), ..Settings::default() };
+        let mut unpacked = Cluster::new(1, 1, oracle);
+        let reference = unpacked.agents()[0];
         for phase in 0..4 {
             match phase {
                 1 => partition(&mut cluster, agents[2]),
                 2 => drop(cluster.start(3)),
-                3 => drop(start_released(&mut cluster)),
+                // The leader edits packed collections without packing any.
+                3 => cluster.inject(Some(Bug::NeverPacks)),
                 _ => {}
             }
             let commands = random_commands(&mut rng, 120);
@@ -68,27 +61,34 @@ fn packing_changes_no_reply_and_no_agents_data() {
             );
             assert_eq!(cluster.converge(), unpacked.converge(), "seed {seed}, phase {phase}");
         }
-        // By now, the headers of emptied collections are gone.
-        [&mut cluster, &mut unpacked].into_iter().for_each(|it| it.run_for(seconds(70)));
-        assert_eq!(cluster.entries(agents[0]), unpacked.entries(reference));
+        // Once the headers of emptied collections are gone, no entry may outlive the keys.
+        for key in cluster.converge().unwrap().keys() {
+            cluster.call(agents[1], &format!("DEL {key}"));
+        }
+        cluster.run_for(seconds(70));
+        assert_eq!(cluster.entries(agents[0]), 0);
     }
 }
 
 #[test]
-fn small_collection_is_one_entry_unless_a_released_agent_must_read_it() {
+fn small_collection_is_one_entry() {
     let (mut cluster, agents) = three_agents(Settings::default());
     let writes = ["HSET h a 1 b 2", "SADD s a b", "RPUSH l a b", "ZADD z 1 a 2 b"];
     cluster.pipeline(agents[1], &writes);
-    let before = cluster.converge();
+    cluster.converge().unwrap();
     assert_eq!(cluster.entries(agents[2]), 4);
-    let released = start_released(&mut cluster);
-    assert_eq!((cluster.converge(), cluster.entries(released)), (before, 12));
-    cluster.leave(released);
-    cluster.run_for(seconds(5));
-    cluster.start(cluster.sim.host(released));
-    cluster.run_for(seconds(10));
-    assert_eq!(cluster.pipeline(agents[0], &["HSET h c 3", "WAIT 3 0"])[1], Integer(3));
-    assert_eq!(cluster.entries(agents[2]), 10);
+}
+
+#[test]
+fn unpacked_collection_is_packed_at_its_next_edit() {
+    let (mut cluster, agents) =
+        three_agents(Settings { bug: Some(Bug::NeverPacks), ..Settings::default() });
+    cluster.pipeline(agents[1], &["HSET h a 1 b 2", "SADD s a b", "WAIT 2 0"]);
+    assert_eq!(cluster.entries(agents[2]), 6);
+    cluster.inject(None);
+    cluster.run_for(seconds(1));
+    assert_eq!(cluster.pipeline(agents[0], &["HSET h c 3", "WAIT 2 0"])[1], Integer(2));
+    assert_eq!(cluster.entries(agents[2]), 4);
 }
 
 /// The old leader edits packed sets before and after it notices a partition, and its successor too.
@@ -183,31 +183,4 @@ fn edits_while_an_agent_is_missing_neither_evict_nor_fail() {
         let dump = cluster.converge().unwrap();
         assert_eq!((dump.len(), dump["7"].1.len(), dump["8"].1.len()), (100, 10, 11));
     }
-}
-
-#[test]
-fn unpacking_for_a_released_agent_waits_for_room() {
-    let (mut cluster, [leader, ..]) = three_agents(limited(Eviction::AllKeysLru));
-    cluster.pipeline(leader, &small_sets());
-    start_released(&mut cluster);
-    cluster.converge().unwrap();
-    assert_eq!(cluster.pipeline(leader, &["SET k v", "DBSIZE"]), ["OK".into(), Integer(101)]);
-    cluster.call(leader, "CONFIG SET maxmemory 1000000");
-    cluster.run_for(seconds(2));
-    assert_eq!(cluster.entries(leader), 1_101);
-}
-
-#[test]
-fn data_that_a_released_leader_has_admitted_is_not_evicted() {
-    let settings = Settings { bug: Some(Bug::PosesAsReleased), ..Settings::default() };
-    let mut cluster = Cluster::new(1, 1, settings);
-    let released = cluster.agents()[0];
-    let value = "x".repeat(2_000);
-    cluster.pipeline(released, &Vec::from_iter((0..100).map(|key| format!("SET {key} {value}"))));
-    cluster.settings = limited(Eviction::AllKeysLru);
-    let [upgraded, _] = [1, 2].map(|host| cluster.start(host));
-    cluster.converge().unwrap();
-    cluster.leave(released);
-    cluster.run_for(seconds(5));
-    assert_eq!(cluster.pipeline(upgraded, &["SET k v", "DBSIZE"]), ["OK".into(), Integer(101)]);
 }

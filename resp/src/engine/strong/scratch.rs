@@ -12,7 +12,7 @@ use crate::command::args::is;
 use crate::command::{Effects, Error, excerpt};
 use crate::engine::Engine;
 use crate::engine::client::Activity;
-use crate::keyspace::{Keyspace, Limits, VALUE_BYTES_MAX};
+use crate::keyspace::{Keyspace, VALUE_BYTES_MAX};
 use crate::leader::{Outcome, Request};
 use crate::protocol::Reply;
 
@@ -76,7 +76,7 @@ impl Engine {
         scratch.set_time(self.now, self.keyspace.now_ms());
         scratch.select(db);
         // The group would refuse a large string in any case.
-        scratch.limits = Limits { value_bytes: VALUE_BYTES_MAX, ..self.keyspace.limits.clone() };
+        scratch.value_bytes_max = VALUE_BYTES_MAX;
         for (key, value) in snapshot {
             let Some(value) = value else { continue };
             scratch.import(key.key(), &value.bytes).map_err(|_| {
