@@ -82,7 +82,11 @@ impl Keyspace {
         if hollow.is_none() {
             self.delete_entries(self.selected, key);
         }
-        let value = header_value(id, self.database().table.get(key).map_or(&[], Record::base));
+        // Only removals hide the old base, and another leader may be deleting those with the key.
+        // A lone starter needs the base for the witnesses of its edits.
+        let keeps_base = self.is_restored(self.selected, id) || Bug::KeepsEmptiedBase.is(self.bug);
+        let emptied_header = self.database().table.get(key).filter(|_| keeps_base);
+        let value = header_value(id, emptied_header.map_or(&[], Record::base));
         let header = Record::owned(key, &value, Metadata::key(C::KIND, None), NEVER);
         if hollow.is_some() {
             self.journal.write(self.selected, &header, false, self.now);

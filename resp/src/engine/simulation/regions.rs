@@ -1,46 +1,72 @@
-//! Two regions whose memory settings differ, and whose gateways carry database 0.
+//! Two regions whose gateways carry database 0.
 
 use std::task::Waker;
 
 use weft::region::Gateway;
-use weft::sim::Sim;
+use weft::sim::{PeerAt, Sim};
 use weft::{Key, Mesh};
 
-use super::seconds;
+use super::{millis, seconds};
 use crate::bugs::Bug;
 use crate::config::{Config, DATABASES, Eviction};
 use crate::engine::Engine;
+use crate::engine::agreement::UNPACKS_SHARED;
 use crate::engine::testing::{Connection, Fleet};
+use crate::keyspace::Packing;
 
 /// Starts `eu` without a limit, and `us` as a small cache.
 fn linked(bug: Option<Bug>) -> (Fleet, [Gateway; 2]) {
     let cache =
         Config { max_memory: Some(20_000), eviction: Eviction::AllKeysLru, ..Config::default() };
+    link(cache, bug)
+}
+
+/// Starts `eu` with the default settings on host 0, and `us` on host 1.
+fn link(in_us: Config, bug: Option<Bug>) -> (Fleet, [Gateway; 2]) {
     let (mut sim, mut engines) = (Sim::new(1), Vec::new());
-    let regions = [("eu", "us", Config::default()), ("us", "eu", cache)];
+    let regions = [("eu", "us", Config::default()), ("us", "eu", in_us)];
     let gateways = regions.map(|(name, other, config)| {
         let peer = sim.start_mesh(Mesh::builder("shop").name(name).region(name).separate_regions());
-        let open = |db| sim.replicated(peer, &format!("redis{db}"), 1 << 20);
-        let databases = Vec::from_iter((0..DATABASES).map(open));
-        let (mesh, extension) =
-            (sim.mesh(peer), sim.extension(peer, "redis", Waker::noop().clone()));
+        let mut engine = start_engine(&mut sim, peer, config, engines.len() as u64);
+        engine.election.bug = bug;
+        engine.keyspace.bug = bug;
+        engines.push(engine);
+        let mesh = sim.mesh(peer);
         let gateway =
             Gateway::builder(&mesh).carry(["redis0"]).link(other, Key::from_bytes([7; 32]));
         let gateway = match name {
             "eu" => gateway.listen(([0, 0, 0, 0], 7990).into()),
             _ => gateway.dial(other, "eu:7990"),
         };
-        let gateway = sim.block_on(gateway.start()).unwrap();
-        let seed = engines.len() as u64;
-        let mut engine = Engine::new(config, name.to_owned(), extension, Box::new(mesh), seed);
-        engine.election.bug = bug;
-        engine.open(&databases);
-        engines.push(engine);
-        gateway
+        sim.block_on(gateway.start()).unwrap()
     });
     let mut fleet = Fleet::of(sim, engines);
     fleet.run_for(seconds(5));
     (fleet, gateways)
+}
+
+fn start_engine(sim: &mut Sim, peer: PeerAt, config: Config, seed: u64) -> Engine {
+    let open = |db| sim.replicated(peer, &format!("redis{db}"), 1 << 20);
+    let databases = Vec::from_iter((0..DATABASES).map(open));
+    let mesh = sim.mesh(peer);
+    let extension = sim.extension(peer, "redis", Waker::noop().clone());
+    let mut engine = Engine::new(config, mesh.name().to_owned(), extension, Box::new(mesh), seed);
+    engine.open(&databases);
+    engine
+}
+
+/// Runs commands in `eu`, and then in `us` before those have arrived.
+fn write_concurrently(fleet: &mut Fleet, [eu, us]: [Connection; 2], [in_eu, in_us]: [&str; 2]) {
+    fleet.sim.split(&[0], &[1], true);
+    fleet.run(eu, in_eu);
+    fleet.run_for(millis(100));
+    fleet.run(us, in_us);
+    fleet.sim.mend();
+    fleet.run_for(seconds(10));
+}
+
+fn is_packing(fleet: &Fleet, agent: usize) -> bool {
+    fleet.engines[agent].keyspace.packing != Packing::Never
 }
 
 /// Runs a command for a number of values of `#`, and lets its effect reach the other region.
@@ -80,4 +106,56 @@ fn differing_limits_are_one_finding_in_each_region_until_they_agree() {
     repeat(&mut fleet, eu, "CONFIG SET maxmemory 20000 maxmemory-policy allkeys-lru", 1);
     assert_eq!(mismatches(&fleet), [""; 0]);
     assert!(!repeat(&mut fleet, us, "SET other# v", 300).contains("OOM"));
+}
+
+#[test]
+fn concurrent_edits_of_a_packed_collection_merge() {
+    let merges = |bug| {
+        let (mut fleet, _gateways) = link(Config::default(), bug);
+        let clients = [0, 1].map(|agent| fleet.connect_to(agent).unwrap());
+        repeat(&mut fleet, clients[0], "HSET h a 1 b 1 c 1 d 1;SADD s a b", 1);
+        assert!(is_packing(&fleet, 0) && is_packing(&fleet, 1));
+        let in_eu = "HSET h a 2 e 2;HDEL h c;EXPIRE h 900;SREM s a;SADD s c";
+        let in_us = "HSET h b 3;HDEL h d;SREM s b;SADD s d";
+        write_concurrently(&mut fleet, clients, [in_eu, in_us]);
+        clients.into_iter().all(|client| {
+            fleet.run(client, "HMGET h a b e;HLEN h;SMISMEMBER s a b c d")
+                == "*3 $1 2 $1 3 $1 2 :3 *4 :0 :0 :1 :1"
+                && fleet.run(client, "TTL h").starts_with(":8")
+        })
+    };
+    assert!(merges(None) && !merges(Some(Bug::PacksWhileApart)));
+}
+
+#[test]
+fn refilling_a_deleted_collection_restores_no_removed_element() {
+    let stays_removed = |bug| {
+        let (mut fleet, _gateways) = link(Config::default(), bug);
+        let clients = [0, 1].map(|agent| fleet.connect_to(agent).unwrap());
+        repeat(&mut fleet, clients[0], "SADD s removed;SREM s removed", 1);
+        write_concurrently(&mut fleet, clients, ["DEL s", "SADD s new"]);
+        clients.into_iter().all(|client| fleet.run(client, "SMEMBERS s") == "*1 $3 new")
+    };
+    assert!(stays_removed(None) && !stays_removed(Some(Bug::KeepsEmptiedBase)));
+}
+
+#[test]
+fn no_region_packs_while_an_agent_of_0_1_3_would_unpack() {
+    let (mut fleet, _gateways) = link(Config::default(), None);
+    let builder = Mesh::builder("shop").name("old").region("us").separate_regions();
+    let peer = fleet.sim.start_mesh(builder.seed("us"));
+    let engine = start_engine(&mut fleet.sim, peer, Config::default(), 2);
+    fleet.engines.push(engine);
+    fleet.run_for(seconds(5));
+    let eu = fleet.connect_to(0).unwrap();
+    repeat(&mut fleet, eu, "SET key v", 1);
+    let follower = fleet.engines[1].election.members().next().unwrap();
+    let (setting, default) = UNPACKS_SHARED;
+    for (value, packs) in [(default, false), ("true", true)] {
+        let leader = &mut fleet.engines[1];
+        let namespaces = leader.agreement.namespaces.clone();
+        leader.on_settings(follower, namespaces, &[(setting.to_owned(), value.to_owned())]);
+        fleet.run_for(seconds(2));
+        assert_eq!([0, 1].map(|agent| is_packing(&fleet, agent)), [packs; 2]);
+    }
 }
