@@ -35,8 +35,8 @@ source scripts/lib/node.sh
 
 artifacts=target/containers/artifacts
 packaged=target/containers/packaged
-# The release whose manifests are upgraded.
-release=714bcfde
+# The commit of 0.1.3, whose manifests are upgraded.
+release=b2a88430
 # The interpreter that the sandbox and the images have.
 python=/usr/bin/python3
 cold_starts=10

@@ -22,8 +22,8 @@ qemu=$PWD/target/tools/qemu/usr
 # The guest has the host's release, whose C library the agent is linked against.
 release=bookworm
 packages=systemd-sysv,iproute2,kmod,redis-tools
-# The commit of 0.1.2, from whose unit and maintainer scripts the guest upgrades.
-previous=714bcfde
+# The commit of 0.1.3, from whose unit and maintainer scripts the guest upgrades.
+previous=b2a88430
 # Ends a guest that hangs. A run takes a fraction of this, even on a busy machine.
 boot_seconds_max=3600
 umask 022

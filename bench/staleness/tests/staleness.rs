@@ -69,7 +69,7 @@ fn each_system_survives_only_the_faults_that_it_covers() {
 
 #[test]
 #[ignore = "needs a build of the released version; run scripts/compat.sh"]
-fn mixed_versions_since_03dc0ac_relay_the_announcements_of_a_killed_writer() {
+fn mixed_versions_relay_the_announcements_of_a_killed_writer() {
     let agent =
         std::env::var("WEFT_RELEASED_BINARY").expect("run this test with scripts/compat.sh");
     assert_stale(&["--acknowledger", &agent], &[("Killed writer, one acknowledger", [ALL, 0])]);

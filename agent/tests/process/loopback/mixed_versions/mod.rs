@@ -1,13 +1,12 @@
-//! Agents of a release and of this checkout, in one mesh and across a region link.
+//! Agents of the release and of this checkout, in one mesh and across a region link.
 //!
-//! `scripts/compat.sh` builds the release, and selects the tests by their paths: `since_RELEASE`
-//! applies to that release and later ones, and `before_RELEASE` only to earlier ones.
+//! `scripts/compat.sh` builds the release and runs these tests.
 
-mod before_fc357ba;
+mod diagnostics;
 mod fleet;
-mod since_03dc0ac;
-mod since_fc357ba;
-mod since_fc357ba_before_03dc0ac;
+mod sidecars;
+#[cfg(feature = "strong")]
+mod voters;
 
 use std::collections::BTreeSet;
 use std::io::BufRead as _;
@@ -19,6 +18,7 @@ use weft::Mesh;
 use weft_test_support::{ports, wait_until};
 
 use crate::agents::{Agent, AgentSpec};
+use crate::loopback::causal::{get, succeed};
 use crate::support::{NAMESPACE, TIMEOUT, WEFT, flushes, publish, wait_for_agreement};
 
 /// Invalidations that each agent publishes.
@@ -30,8 +30,23 @@ fn released() -> String {
 
 /// Returns an agent with encryption and a replicated namespace.
 fn spec(binary: &str, name: &str, extra: &[&str]) -> AgentSpec {
-    let args = [&["--name", name, "--bind", "127.0.0.1:0", "--held", "carts"], extra].concat();
+    let args =
+        [&["--name", name, "--bind", "127.0.0.1:0", "--replicated", "carts"], extra].concat();
     AgentSpec::new(binary, args).env([("WEFT_KEY".to_owned(), "01".repeat(32))])
+}
+
+/// Starts a current and a released agent in one mesh.
+fn pair(extra: &[&str]) -> [Agent; 2] {
+    let new = Agent::start(spec(WEFT, "new", extra));
+    let old = Agent::start(spec(&released(), "old", extra).with("--seed", new.mesh()));
+    let agents = [new, old];
+    wait_for_agreement(&agents);
+    agents
+}
+
+fn post(agent: &Agent, path: &str, body: &Value) -> Value {
+    let response = agent.request("POST", path, &body.to_string()).expect("the request succeeds");
+    serde_json::from_str(&response).expect("JSON")
 }
 
 /// Returns the hash of each key that `agent` invalidates from now on.
@@ -134,6 +149,20 @@ fn mixed_versions_share_a_region_link() {
             });
         }
         assert_nothing_is_lost(&Vec::from_iter(regions.iter().flatten()));
+    }
+}
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn causal_namespace_keeps_a_sibling_of_each_version() {
+    let agents = pair(&["--replicated", "lists causal"]);
+    succeed(&agents[0], "set -n lists ann tea --after 0");
+    succeed(&agents[1], "set -n lists ann jam --after 0");
+    for agent in &agents {
+        wait_until("both siblings arrive", TIMEOUT, || {
+            let kept = get(agent, "/v1/values/siblings?namespace=lists&key=ann");
+            [0, 1].map(|index| &kept["siblings"][index]["value"]) == ["tea", "jam"]
+        });
     }
 }
 

@@ -1,4 +1,4 @@
-//! A release whose Redis sidecars have packed collections, streams and large values.
+//! A rolling upgrade and a rollback of Redis sidecars.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,22 @@ use crate::agents::Agent;
 use crate::loopback::released::redis_contents::contents;
 use crate::loopback::resp::{connect, run, wait_for_leader};
 use crate::support::TIMEOUT;
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn rolling_upgrade_of_sidecars_loses_no_acknowledged_write() {
+    Fleet::start_released(|spec, _| spec).upgrade_and_roll_back(|_| "log", wait_for_leader);
+}
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn rolling_upgrade_of_sidecars_with_snapshots_loses_no_acknowledged_write() {
+    let dir = tempfile::tempdir().unwrap();
+    Fleet::start_released(|spec, name| {
+        spec.with("--replicated-dir", dir.path().join(name).display())
+    })
+    .upgrade_and_roll_back(|_| "log", wait_for_leader);
+}
 
 /// Selects a database that the fleet's writers do not use.
 fn database(agent: &Agent) -> redis::Connection {
