@@ -19,7 +19,7 @@
 #   sweeps          every fixed seed of the long sweeps, and the slow simulations
 #   clients         Redis clients and frameworks (root)
 #   browsers        the dashboard and the browser store (root)
-#   old-releases    mixed versions, a rolling upgrade and a rollback with each release
+#   old-releases    mixed versions, rolling upgrades and rollbacks with 0.1.3, in all languages (root)
 #   docs            the manual's examples and links, rustdoc and the demo
 #   benchmarks      the tests of the benchmarks (root)
 #   platforms       macOS, smaller feature sets, packages and the Vagrantfile

@@ -132,9 +132,9 @@ test_browsers() {
   step "browsers: store" scripts/test-browser.sh test bench
 }
 
-tools["old-releases"]="postgres redis-server"
+tools["old-releases"]="root node postgres python3 python3-dev redis-server"
 build_old_releases() { step "old-releases: build" scripts/compat.sh build; }
-test_old_releases() { step "old-releases" scripts/compat.sh test; }
+test_old_releases() { step "old-releases" scripts/compat.sh test "${root_options[@]}"; }
 
 tools[docs]="cargo-nextest mdbook postgres redis-server"
 build_docs() {
