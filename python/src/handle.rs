@@ -120,10 +120,6 @@ impl Handle {
         self.peer.other_meshes()
     }
 
-    fn unlisted_meshes(&self) -> Vec<(String, i32)> {
-        self.peer.unlisted_meshes()
-    }
-
     /// Starts the slow part of `leave` in the background, and returns whether it has ended.
     ///
     /// Hits continue until then, so the process stays in the roster.

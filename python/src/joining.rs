@@ -80,6 +80,7 @@ impl Joining {
             if must_leave || !self.peer.mesh.is_running() {
                 break;
             }
+            self.peer.restore_registers();
             self.update_contacts();
             if !self.peer.is_ready() {
                 let outcome = self.check().and_then(|()| self.peer.become_ready());

@@ -17,7 +17,7 @@ use weft::mesh::HorizonPolicy;
 use weft::{Key, Mesh, StartError};
 
 use crate::process::{Level, log};
-use crate::register::{Register, Relative};
+use crate::register::Register;
 use crate::roster::{Roster, Sibling, Stage};
 use crate::{MeshError, raw};
 
@@ -118,19 +118,27 @@ impl Peer {
         }
     }
 
+    /// Lists this process again in each register that was deleted or replaced.
+    pub(crate) fn restore_registers(&self) {
+        let mut has_reopened = false;
+        for register in lock(&self.registers).iter_mut().filter(|it| it.is_detached()) {
+            // After a failure, the old file stays open and the next call tries again.
+            if let Ok(successor) = register.reopen() {
+                *register = successor;
+                has_reopened = true;
+            }
+        }
+        if has_reopened {
+            self.publish_entry();
+        }
+    }
+
     /// Returns the mesh and ID of each process of this application that is in another mesh.
     pub(crate) fn other_meshes(&self) -> Vec<(String, i32)> {
-        let entry = lock(&self.entry);
-        self.apart(|register| register.relatives(&entry))
-    }
-
-    /// Returns the other meshes of this user whose application is unknown, and a process of each.
-    pub(crate) fn unlisted_meshes(&self) -> Vec<(String, i32)> {
-        self.apart(|register| register.unlisted(&self.plan.roster, &self.plan.local_key_file))
-    }
-
-    fn apart(&self, find: impl Fn(&Register) -> Vec<Relative>) -> Vec<(String, i32)> {
-        let relatives: Vec<_> = lock(&self.registers).iter().flat_map(find).collect();
+        let relatives: Vec<_> = {
+            let entry = lock(&self.entry);
+            lock(&self.registers).iter().flat_map(|register| register.relatives(&entry)).collect()
+        };
         if relatives.is_empty() || !(self.is_ready() || self.plan.seeds.is_empty()) {
             return Vec::new();
         }

@@ -8,20 +8,20 @@
 //! A slot has 1,024 bytes of UTF-8, padded with spaces, with one line for each field of [`Entry`].
 //! The format's version is in the file's name. `weft_mesh/_splits.py` composes the text.
 
-use std::fs::{File, OpenOptions, Permissions};
+use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::{Path, PathBuf};
 
-use crate::{raw, roster};
+use crate::raw;
 
 /// Further processes of one user are not listed, but can still read the register.
 const SLOTS_MAX: u32 = 4_096;
 const SLOT_BYTES: u32 = 1_024;
 /// Each invalidation reads the register, this many slots at a time.
 const SLOTS_PER_READ: usize = 8;
-/// The directories that are searched for unlisted processes. Each deployment can leave one behind.
-const DIRECTORIES_MAX: usize = 1_024;
 
 /// An open register. This process's slot is free again when this is dropped.
 pub(crate) struct Register {
@@ -73,6 +73,25 @@ impl Register {
         Ok(Self { file, path: path.to_owned(), offset, is_own, public_owner })
     }
 
+    /// Returns whether the path no longer leads to this file, so that new processes miss its slots.
+    pub(crate) fn is_detached(&self) -> bool {
+        match (self.path.symlink_metadata(), self.file.metadata()) {
+            (Ok(named), Ok(open)) => (named.dev(), named.ino()) != (open.dev(), open.ino()),
+            (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
+            // Opening the same file again would release this process's locks when one is closed.
+            (Ok(_), Err(_)) => false,
+        }
+    }
+
+    /// Opens the register that is now at this one's path, or creates it if it is this user's.
+    pub(crate) fn reopen(&self) -> io::Result<Self> {
+        let is_public = self.public_owner.is_some();
+        if !is_public && let Some(directory) = self.path.parent() {
+            make_private(directory)?;
+        }
+        Self::open(&self.path, self.is_own, is_public)
+    }
+
     /// Lists this process. A description that is too long is truncated.
     pub(crate) fn publish(&self, entry: &str) -> io::Result<()> {
         let Some(offset) = self.offset else { return Ok(()) };
@@ -102,32 +121,6 @@ impl Register {
             }
         }
         found
-    }
-
-    /// Returns a process without a slot from each other mesh in the register's directory. Version
-    /// 0.1.1 takes no slot, and a register that is deleted loses its processes.
-    pub(crate) fn unlisted(&self, own_roster: &Path, own_key: &Path) -> Vec<Relative> {
-        let Ok(own) = own_roster.metadata() else { return Vec::new() };
-        let search = |directory: PathBuf| {
-            let path = directory.join(own_roster.file_name()?);
-            // Closing its own roster would release this process's locks.
-            path.metadata().ok().filter(|it| (it.dev(), it.ino()) != (own.dev(), own.ino()))?;
-            let pid = roster::first_caching(&path).filter(|&pid| !self.has_slot(pid))?;
-            // A process leaves the roster before the register.
-            roster::first_caching(&path).filter(|&still| still == pid)?;
-            let key = std::fs::read_to_string(directory.join(own_key.file_name()?)).ok()?;
-            // See `name_prefix` in `weft_mesh/_rendezvous.py`.
-            let name_part = format!("-py-{:.6}-", roster::digest(key.trim().as_bytes()));
-            Some(Relative { pid, name_part, description: directory.display().to_string() })
-        };
-        let parent = self.path.parent().filter(|_| self.public_owner.is_none());
-        let entries = parent.and_then(|it| it.read_dir().ok()).into_iter().flatten().flatten();
-        entries.take(DIRECTORIES_MAX).filter_map(|it| search(it.path())).collect()
-    }
-
-    fn has_slot(&self, pid: i32) -> bool {
-        (0..SLOTS_MAX)
-            .any(|slot| raw::lock_holder(&self.file, slot * SLOT_BYTES).ok().flatten() == Some(pid))
     }
 
     fn relative(&self, own: &Entry<'_>, slot: &[u8], offset: u32) -> Option<Relative> {
@@ -168,4 +161,20 @@ impl<'a> Entry<'a> {
         self.identities.split_whitespace().any(|it| other.identities.contains(it))
             && choices.all(|(own, other)| own == other || own == "-" || other == "-")
     }
+}
+
+/// Creates a directory if necessary, by the rule of `_make_private` in `weft_mesh/_rendezvous.py`.
+fn make_private(directory: &Path) -> io::Result<()> {
+    if let Err(error) = DirBuilder::new().mode(0o700).create(directory)
+        && error.kind() != io::ErrorKind::AlreadyExists
+    {
+        return Err(error);
+    }
+    // Once it has been deleted, any user can create this name.
+    let found = directory.symlink_metadata()?;
+    let is_shared = found.uid() != raw::user_id() || found.mode() & 0o077 != 0;
+    if is_shared || !found.is_dir() {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    Ok(())
 }

@@ -116,13 +116,6 @@ pub(crate) fn roster_addresses(path: PathBuf) -> PyResult<Vec<String>> {
     Ok(addresses.map(|address| address.to_string()).collect())
 }
 
-/// Returns the ID of a process that may have cached values. A member must not call this.
-pub(crate) fn first_caching(path: &Path) -> Option<i32> {
-    let file = File::open(path).ok()?;
-    let holder = |slot| raw::lock_holder(&file, byte_of(slot, Stage::Caching)).ok()?;
-    (0..slots_in(&file).ok()?).find_map(holder)
-}
-
 /// Returns 16 hexadecimal digits of a SHA-256 hash. Python's `hashlib` would load OpenSSL.
 #[pyfunction]
 pub(crate) fn digest(bytes: &[u8]) -> String {

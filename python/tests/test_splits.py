@@ -3,11 +3,13 @@
 import contextlib
 import fcntl
 import os
+import signal
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from support import reserve_ports, worker
+from support import Worker, eventually, reserve_ports, worker
 
 PRELUDE = """
 import asyncio, os, pathlib
@@ -105,22 +107,57 @@ def test_different_runtime_directories_are_reported_outside_tests(start, tmp_pat
     assert len(warnings(first)) == len(warnings(second)) == (not test)
 
 
-def test_deleted_register_conceals_no_split(start):
+def listed_in(register: Path) -> Callable[[], bool]:
+    return lambda: register.exists() and register.stat().st_size > 0
+
+
+@pytest.mark.parametrize("name", ["weft-{}/meshes-v1", "weft-{}.meshes-v1"], ids=["own", "public"])
+def test_deleted_register_conceals_no_split(start: Callable[..., Worker], name: str) -> None:
     service = start(WEFT_CLUSTER="shop")
-    Path(os.environ["WEFT_RUNTIME_DIR"], f"weft-{os.geteuid()}/meshes-v1").unlink()
+    register = Path(os.environ["WEFT_RUNTIME_DIR"], name.format(os.geteuid()))
+    before = (register.read_bytes(), register.stat().st_mode)
+    register.unlink()
+    eventually(listed_in(register))
+    assert (register.read_bytes(), register.stat().st_mode) == before
     assert_split(start(), service)
 
 
-def test_released_worker_is_reported_only_in_another_mesh(start):
-    # Version 0.1.1 has the same roster, and no register.
-    released = start(before="weft._rendezvous._registers = lambda _: ()", WEFT_CLUSTER="shop")
-    sibling = start(WEFT_CLUSTER="shop")
-    assert warnings(sibling) == []
-    sibling.exit()
-    (cron := start())("users.invalidate(1)")
-    assert f"process {released.process.pid} " in cron.log()
-    released.process.kill(), released.process.wait()
-    assert warnings(cron) == []
+def test_register_that_another_process_has_replaced_conceals_no_split(
+    start: Callable[..., Worker],
+) -> None:
+    service = start(WEFT_CLUSTER="shop")
+    service.process.send_signal(signal.SIGSTOP)
+    os.waitpid(service.process.pid, os.WUNTRACED)
+    Path(os.environ["WEFT_RUNTIME_DIR"], f"weft-{os.geteuid()}/meshes-v1").unlink()
+    cron = start()
+    service.process.send_signal(signal.SIGCONT)
+    eventually(lambda: len(warnings(cron)), 1)
+    assert_split(cron, service)
+
+
+def test_deleted_directory_of_the_default_register_conceals_no_split(
+    start: Callable[..., Worker], tmp_path: Path
+) -> None:
+    service = start(WEFT_RUNTIME_DIR=tmp_path)
+    directory = Path(os.environ["DEFAULT_BASE"], f"weft-{os.geteuid()}")
+    directory.rename(tmp_path / "deleted")
+    eventually(listed_in(directory / "meshes-v1"))
+    assert_split(start(WEFT_RUNTIME_DIR=""), service)
+
+
+def test_register_is_not_restored_in_a_directory_that_others_can_read(
+    start: Callable[..., Worker], tmp_path: Path
+) -> None:
+    start(WEFT_RUNTIME_DIR=tmp_path)
+    directory = Path(os.environ["DEFAULT_BASE"], f"weft-{os.geteuid()}")
+    directory.chmod(0o755)
+    (directory / "meshes-v1").unlink()
+    # The second return of the public register follows a whole check of all of them.
+    public = directory.with_suffix(".meshes-v1")
+    for _ in range(2):
+        public.unlink()
+        eventually(listed_in(public))
+    assert list(directory.iterdir()) == []
 
 
 def test_separate_applications_are_not_reported(start, tmp_path):

@@ -160,9 +160,7 @@ def status() -> Status:
         return Status(peer)
     _waits.run(_waits.finish(peer.refresh()))
     fields = peer.status()
-    fields["warnings"] += [
-        warning for _, warning in peer.state.detector.warnings(peer, is_fresh=True)
-    ]
+    fields["warnings"] += [warning for _, warning in peer.state.detector.warnings(peer)]
     fields["warnings"] += _several_projects(peer)
     return Status(peer.problem if is_caching else cause, **fields)
 

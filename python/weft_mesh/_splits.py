@@ -13,9 +13,6 @@ from ._settings import Settings
 
 # Leaves more than half of an entry for its description.
 _IDENTITIES_MAX = 16
-# The search for unlisted processes reads every roster of the user, so invalidations rarely run it.
-_SEARCH_INTERVAL_S = 5.0
-_REMEDY = "run both with the same user, network namespace, WEFT_CLUSTER and other WEFT_ settings"
 _CONTAINER_FILES = ("/.dockerenv", "/run/.containerenv")
 _CONTAINER_VARIABLES = (
     "container",
@@ -35,7 +32,7 @@ class Detector:
     """Compares one peer's mesh with the others on its host."""
 
     def __init__(self, settings: Settings, plan: Plan, project: Path) -> None:
-        self.settings, self.plan, self._next_search_at = settings, plan, 0.0
+        self.settings, self.plan = settings, plan
         self.description = _describe(settings, plan, project)
         has_group = settings.key and ":" in os.environ.get("WEFT_MULTICAST", "")
         self._is_unseeded_container = not (
@@ -61,23 +58,14 @@ class Detector:
         ]
         return "\n".join(lines)
 
-    def warnings(self, peer: _native.Peer, *, is_fresh: bool = False) -> Iterator[tuple[str, str]]:
+    def warnings(self, peer: _native.Peer) -> Iterator[tuple[str, str]]:
         """Yields the cause and text of each warning. A cause outlasts the process that is named."""
         for mesh, pid in dict(peer.other_meshes()).items():
             warning = (
                 f"process {pid} of this application is in another mesh ({mesh}), so it misses the "
-                f"invalidations of this one ({self.description}); {_REMEDY}, or give each its own "
+                f"invalidations of this one ({self.description}); run both with the same user, "
+                "network namespace, WEFT_CLUSTER and other WEFT_ settings, or give each its own "
                 "WEFT_CLUSTER if they share no data"
-            )
-            yield mesh, warning
-        is_due = (now := _native.monotonic()) >= self._next_search_at
-        if is_due and not (is_fresh or peer.problem):
-            self._next_search_at = now + _SEARCH_INTERVAL_S
-        for mesh, pid in peer.unlisted_meshes() if is_due or is_fresh else ():
-            warning = (
-                f"process {pid} is in another mesh (at {mesh}), and its application is unknown, as "
-                f"with version 0.1.1; if it needs this one's invalidations ({self.description}), "
-                f"{_REMEDY}"
             )
             yield mesh, warning
         if self._is_unseeded_container and all(
