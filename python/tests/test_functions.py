@@ -63,7 +63,7 @@ def test_wrapper_that_supplies_a_field_of_the_key_prevents_caching(cache, caplog
     cached = cache.cached(key="{session}:{user_id}")(with_session(orders))
     assert [cached(7, 2), cached(7), cache.stats().fills] == [[7, 2], [7, 1], 0]
     assert caplog.text.count("supplies a parameter that a template names") == 1
-    # A worker of 0.1.1 has the result of the first call under this key.
+    # `invalidate` still takes the parameters that the template names.
     cache.get_or_load("7:2", list)
     cached.invalidate(7, 2)
     assert cache.get("7:2") is None
@@ -75,7 +75,7 @@ def swapped(function):
     return functools.wraps(function)(lambda b, a: function(a, b))
 
 
-# Each key is what version 0.1.1 gave the call.
+# Each key is what a worker of 0.1.3 gives the call.
 @pytest.mark.parametrize(
     ("function", "args", "kwargs", "key"),
     [

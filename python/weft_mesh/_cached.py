@@ -90,7 +90,7 @@ class Cached(_native.Function, Generic[P, R]):
             signature.ignores_other_keywords = True
         own, moved = _signatures.of_innermost(function), None
         if obstacle := _moved_keys.obstacle(key, tags, signature, own):
-            # Invalidations then have the keys of 0.1.1, whose workers do cache these calls.
+            # The templates may name parameters that only the function itself has.
             signature = own
         tag_templates = [Template("tag", tag, signature) for tag in tags]
         if callable(key):

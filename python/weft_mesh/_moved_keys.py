@@ -1,9 +1,9 @@
 """The keys of a function whose wrapper inserts, removes or reorders positional arguments.
 
-Version 0.1.1 matched the caller's arguments with the function's own parameters, so the key of
-`user(42)` was `42:\\N` for `def user(session, id=None)`. Workers of both versions must invalidate
-each other's entries, so a call that had such a key keeps it. Its text depends on how many arguments
-are passed by position. Where no invalidation by name could find that key, nothing is cached.
+The default key matches the caller's arguments with the function's own parameters, so the key of
+`user(42)` is `42:\\N` for `def user(session, id=None)`. Workers of 0.1.3 use these texts, and must
+invalidate the same entries. A text depends on how many arguments are passed by position. Where no
+invalidation by name could find that key, nothing is cached.
 """
 
 from collections.abc import Sequence
@@ -27,7 +27,7 @@ class MovedKeys:
         self.counts = list(filter(self._had_key, range(len(callers.positional), -1, -1)))
 
     def is_needed(self) -> bool:
-        """Returns whether arguments move, and version 0.1.1 had keys for them all the same."""
+        """Returns whether arguments move, and still fill the function's own parameters."""
         is_moved = list(self._callers.parameters) != list(self._declared.parameters)
         return is_moved and len(self._callers.positional) in self.counts
 
@@ -40,7 +40,7 @@ class MovedKeys:
         return dict(zip(self._names(count), map(values.get, self._callers.parameters), strict=True))
 
     def released(self, key: Template, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
-        """Returns the key that `invalidate` of version 0.1.1 made of these arguments, if any."""
+        """Returns the key that these arguments give as the function's own parameters, if any."""
         named = dict(zip(self._declared.parameters, args, strict=False))
         others = self._declared.parameters.keys() - named.keys()
         if len(args) > len(named) or not others.issuperset(kwargs):
@@ -66,10 +66,10 @@ class MovedKeys:
 def had_other_texts(
     templates: list[Template], signatures: list[Signature], args: Any, kwargs: dict[str, Any]
 ) -> bool:
-    """Returns whether version 0.1.1 filled a field with an argument of the wrapper.
+    """Returns whether the function's own signature fills a field with an argument of the wrapper.
 
-    A program could invalidate by that argument. If it is an object such as a request, the call
-    raised instead, and can now be cached. `signatures` are the function's and the callers'.
+    A program could invalidate by that argument, unless it is an object such as a request, which has
+    no key text. `signatures` are the function's and the callers'.
     """
     namings = (it.defaults | kwargs | it.by_position(args) for it in signatures)
     try:
@@ -82,7 +82,7 @@ def had_other_texts(
 def obstacle(
     key: object, tags: Sequence[str], callers: Signature, declared: Signature
 ) -> str | None:
-    """Returns why no call can be cached, if so, for a function that version 0.1.1 did cache."""
+    """Returns why no call can be cached, if so, although the templates fit the function itself."""
     texts = [key, *tags] if isinstance(key, str) else tags
     ours, theirs = callers.positional, declared.positional
     is_reordered = [it for it in ours if it in theirs] != [it for it in theirs if it in ours]

@@ -12,7 +12,7 @@ from ._transactions import PLAIN_TYPES
 
 MISSING: Any = object()
 
-# No release has cached these. Other iterators only cause a warning, because 0.1.1 accepted them.
+# These raise TypeError. Other iterators only cause a warning, as `Cache.cached` documents.
 _REFUSED = (types.GeneratorType, types.AsyncGeneratorType, types.CoroutineType, map, filter, zip)
 _TEMPORARY_FILE = "_TemporaryFileWrapper"
 _READERS = ("__next__", "__anext__", "fetchall")
