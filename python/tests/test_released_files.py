@@ -218,3 +218,35 @@ def test_released_store_has_the_keys_that_are_written_now() -> None:
     for alias, key, version, value in ENTRIES:
         caches[alias].set(key, value, None, version)
     assert stored_keys() == released
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({}, {"name": "django.released", "capacity": 10_000, "ttl": 60, "max_staleness": None}),
+        (
+            {"NAMESPACE": "released-options", "CAPACITY": 50, "TTL": 600, "MAX_STALENESS": 700},
+            {"name": "released-options", "capacity": 50, "ttl": 600, "max_staleness": 700},
+        ),
+        (
+            {"NAMESPACE": "released-repeats", "REPEAT_AFTER": 60},
+            {"name": "released-repeats", "capacity": 10_000, "ttl": 60, "repeat_after": 60},
+        ),
+    ],
+)
+def test_released_django_options_and_invalidations_work(
+    tmp_path: Path, options: dict[str, Any], expected: dict[str, Any]
+) -> None:
+    near = {"BACKEND": "weft_mesh.django.NearCache", "LOCATION": "released", "OPTIONS": options}
+    store = {"BACKEND": BACKENDS["file"], "LOCATION": str(tmp_path)}
+    with override_settings(CACHES={"default": near, "released": store}):
+        assert weft.ready(TIMEOUT_S)
+        caches["default"].set("ann", "old", None)
+        assert caches["default"].get("ann") == "old"
+        caches["released"].set("ann", "new", None)
+        # A cache of the same name refuses other settings.
+        copies = weft.Cache(**expected)
+        assert copies.stats().fills == 1
+        # A released worker publishes this key after its write.
+        copies.invalidate(":1:ann")
+        assert caches["default"].get("ann") == "new"

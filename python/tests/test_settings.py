@@ -2,6 +2,8 @@
 
 import os
 import random
+from ipaddress import ip_address
+from pathlib import Path
 
 import pytest
 
@@ -45,6 +47,36 @@ def test_misplaced_decorator_arguments_are_explained(cache):
         cache.cached("{id}")
     with pytest.raises(TypeError, match="directly above"):
         cache.cached(staticmethod(len))
+
+
+def test_variables_and_arguments_are_read(
+    monkeypatch: pytest.MonkeyPatch, key_file: Path, tmp_path: Path
+) -> None:
+    key_file.write_text(KEY)
+    for variable, text, value in [
+        ("WEFT_CLUSTER", "shop", "shop"),
+        ("WEFT_SEED", "127.0.0.1:1,127.0.0.1:2", ("127.0.0.1:1", "127.0.0.1:2")),
+        ("WEFT_KEY_FILE", str(key_file), key_file),
+        ("WEFT_KEY", KEY, (KEY,)),
+        ("WEFT_BIND", "127.0.0.1:3", (ip_address("127.0.0.1"), 3)),
+        ("WEFT_ADVERTISE", "127.0.0.1", ip_address("127.0.0.1")),
+        ("WEFT_HORIZON", "available", "available"),
+        ("WEFT_HORIZON", "strict", "strict"),
+        ("WEFT_RUNTIME_DIR", str(tmp_path), tmp_path),
+    ]:
+        name = variable.removeprefix("WEFT_").lower()
+        assert getattr(_settings.read({name: text}), name) == value
+        with monkeypatch.context() as patch:
+            patch.setenv(variable, text)
+            assert getattr(_settings.read({}), name) == value
+
+
+@pytest.mark.parametrize(("texts", "value"), [("on true yes 1", True), ("off false no 0", False)])
+def test_switch_is_read(monkeypatch: pytest.MonkeyPatch, texts: str, value: bool) -> None:
+    assert _settings.is_caching({"caching": value}) == value
+    for text in texts.split():
+        monkeypatch.setenv("WEFT_CACHING", text)
+        assert _settings.is_caching({}) == value
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""A release freezes its public names, so each must be listed in tests/surface/python.txt."""
+"""A release promises its documented names, so each must be in tests/surface/python.txt."""
 
 import os
 import pkgutil
@@ -7,7 +7,7 @@ import sys
 import pytest
 
 import weft_mesh
-from public_api import MODULES
+from public_names import MODULES
 from support import ROOT, run
 
 LIST = "tests/surface/python.txt"
