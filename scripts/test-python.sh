@@ -30,6 +30,8 @@ unset RUSTC_WORKSPACE_WRAPPER
 
 sources=(python/weft_mesh examples/python-decorator examples/containers/python/*.py bench/python*.py
   node/tests/programs/worker.py)
+# The programs of 0.1.3's manual are frozen, so they are not formatted.
+released=tests/compat/b2a8843/programs/python
 versions=(default 3.10 3.14)
 is_full=no
 # Enough concurrent tests to keep two cores busy.
@@ -68,7 +70,7 @@ run_install() {
 
 run_lint() {
   install_python_packages default
-  ruff check --no-cache python "${sources[@]}"
+  ruff check --no-cache python "${sources[@]}" "$released"
   ruff format --no-cache --check python "${sources[@]}"
   mypy --strict --python-version 3.10 --cache-dir "$python_dir/mypy" "${sources[@]}"
 }
@@ -76,14 +78,14 @@ run_lint() {
 run_test() {
   local version options
   [ -x target/debug/weft ] || die "target/debug/weft is missing; run cargo build"
-  need_tools redis-server "${MYSQLD:-mysql-8.4}"
+  need_tools curl redis-cli redis-server "${MYSQLD:-mysql-8.4}"
   for version in "${versions[@]}"; do
     need_environment "$version"
     options=(python/tests)
     if runs_servers "$version"; then
       install_uwsgi "$version"
     else
-      options+=(--ignore=python/tests/test_{follow,follow_rows,postgres,prometheus,servers}.py)
+      options+=(--ignore=python/tests/test_{follow,follow_rows,postgres,prometheus,released_programs,servers}.py)
     fi
     pytest_step "$version" "pinned packages" "${options[@]}"
     if runs_oldest "$version"; then

@@ -2,10 +2,12 @@
 
 import itertools
 import os
+from pathlib import Path
 
 import pytest
 
 import weft_mesh as weft
+from support import MANUALS
 
 _numbers = itertools.count()
 
@@ -23,6 +25,12 @@ def _private_mesh(monkeypatch, tmp_path_factory):
     weft.close()
     monkeypatch.undo()
     weft.configure()
+
+
+@pytest.fixture(params=MANUALS)
+def manual(request: pytest.FixtureRequest) -> Path:
+    """Runs a test with today's pages and examples, and with the release's."""
+    return MANUALS[request.param]
 
 
 @pytest.fixture

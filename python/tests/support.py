@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -11,6 +12,9 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+# The programs of 0.1.3's manual, each under the path that it had in that release.
+RELEASED = ROOT / "tests/compat/b2a8843/programs/python"
+MANUALS = {"current": ROOT, "released": RELEASED}
 WEFT = ROOT / "target/debug/weft"
 # Only a failing test waits this long, so the limit allows for a very busy machine.
 TIMEOUT_S = 60
@@ -66,6 +70,11 @@ def eventually(read, expected=True, timeout_s=TIMEOUT_S):
     while (actual := read()) != expected:
         assert time.monotonic() < deadline, f"expected {expected!r}, but last saw {actual!r}"
         time.sleep(POLL_INTERVAL_S)
+
+
+def code_blocks(page: Path, language: str) -> list[str]:
+    """Returns the code that a Markdown page has in one language."""
+    return re.findall(rf"^```{language}\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
 
 
 def reserve_ports(count=1):

@@ -1,4 +1,4 @@
-"""Runs the README's snippet, and examples/python-decorator with its own gunicorn command."""
+"""Runs the programs of the README and the guide, and examples/python-decorator with its command."""
 
 import contextlib
 import json
@@ -6,13 +6,13 @@ import re
 import sqlite3
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
 from apps.servers import CLIENTS, GUNICORN_FLAGS, HOST, fetch, supervised, wait_for_port
-from support import ROOT, eventually, reserve_ports, worker
+from support import code_blocks, eventually, reserve_ports, worker
 
-README = ROOT / "examples/python-decorator/README.md"
 README_DATABASE = """
 import sqlite3
 db = sqlite3.connect(":memory:")
@@ -21,15 +21,16 @@ db.executescript("CREATE TABLE users (id, name); INSERT INTO users VALUES (42, '
 
 
 @pytest.fixture
-def port(tmp_path, monkeypatch):
+def port(manual, tmp_path, monkeypatch):
     # The example has no settings, so its workers must find each other by their project.
     monkeypatch.delenv("WEFT_CLUSTER")
     monkeypatch.setenv("PRICES_DB", str(tmp_path / "prices.db"))
     port = reserve_ports()
-    (arguments,) = re.findall(r"^\.venv/bin/gunicorn (.+)", README.read_text(), re.MULTILINE)
+    readme = manual / "examples/python-decorator/README.md"
+    (arguments,) = re.findall(r"^\.venv/bin/gunicorn (.+)", readme.read_text(), re.MULTILINE)
     arguments = arguments.replace(f"{HOST}:8000", f"{HOST}:{port}").split()
     command = [sys.executable, "-m", "gunicorn", *GUNICORN_FLAGS, *arguments]
-    with supervised(tmp_path / "server.log", command, cwd=ROOT) as process:
+    with supervised(tmp_path / "server.log", command, cwd=manual) as process:
         wait_for_port(process, port)
         yield port
 
@@ -41,12 +42,23 @@ def read_prices(port):
         return [json.loads(body) for _, body in responses]
 
 
-def test_readme_snippet_caches_and_invalidates(tmp_path):
-    (source,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+@pytest.mark.parametrize("page", ["README.md", "docs/guide/python.md"])
+def test_first_snippet_caches_and_invalidates(manual, page, tmp_path):
+    source = code_blocks(manual / page, "python")[0]
     with worker(tmp_path, source + README_DATABASE) as process:
         assert process("user(db, 42) and users.get(42)") == ["Ada"]
         assert process("rename(db, 42, 'Grace') or users.get(42, 'missing')") == "missing"
         assert process("user(db, 42)") == ["Grace"]
+
+
+def test_guide_snippets_invalidate_by_tag_and_count_hits(manual: Path, tmp_path: Path) -> None:
+    first, *_, collector = code_blocks(manual / "docs/guide/python.md", "python")
+    labels = {"cache": "users", "function": "__main__.user"}
+    hits = f"REGISTRY.get_sample_value('weft_python_hits_total', {labels})"
+    with worker(tmp_path, first + collector + README_DATABASE) as process:
+        assert process("[user(db, 42), user(db, 42)]") == [["Ada"], ["Ada"]]
+        eventually(lambda: process(hits), 1)
+        assert process("users.invalidate_tag('user:42') or users.get(42, 'missing')") == "missing"
 
 
 def test_example_write_reaches_workers_that_have_cached(port, tmp_path):

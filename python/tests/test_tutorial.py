@@ -11,20 +11,16 @@ import sys
 from functools import partial
 
 from apps.servers import supervised, wait_for_port
-from support import ROOT, eventually, reserve_ports, run
-
-PAGE = (ROOT / "docs/getting-started-python.md").read_text()
-
-
-def blocks(language):
-    return re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+from support import code_blocks, eventually, reserve_ports, run
 
 
 def press_ctrl_c(process):
     process.send_signal(signal.SIGINT)
 
 
-def test_tutorial_commands_print_the_documented_output(tmp_path, monkeypatch):
+def test_tutorial_commands_print_the_documented_output(manual, tmp_path, monkeypatch):
+    page = manual / "docs/getting-started-python.md"
+    blocks = partial(code_blocks, page)
     # The tutorial has no settings, so its processes must find each other by their project.
     monkeypatch.delenv("WEFT_CLUSTER")
     (program,), (_, *servers) = blocks("python"), blocks("sh")
@@ -46,7 +42,7 @@ def test_tutorial_commands_print_the_documented_output(tmp_path, monkeypatch):
             server = supervised(log, arguments, press_ctrl_c, tmp_path, preexec_fn=reset)
             wait_for_port(stack.enter_context(server), port)
         steps = re.findall(r"^\$ (.+)\n((?:[^$].*\n)*)", "".join(blocks("console")), re.MULTILINE)
-        assert len(steps) == PAGE.count("\n$ ") > 0
+        assert len(steps) == page.read_text().count("\n$ ") > 0
         for command, expected in steps:
             # On a busy machine, an invalidation can outlast its wait, so a read is repeated.
             eventually(partial(output_of, command), expected)
