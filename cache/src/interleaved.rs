@@ -11,13 +11,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::task::Waker;
 
+pub use shuttle::sync::Mutex;
 pub use shuttle::sync::atomic;
-pub use shuttle::sync::{Mutex, MutexGuard, PoisonError};
+pub(crate) use shuttle::sync::{MutexGuard, PoisonError};
 use shuttle::thread::{ThreadId, current};
-pub use shuttle::thread_local;
+pub(crate) use shuttle::thread_local;
 
 /// Always `true` in this module: a test scheduler controls the interleavings.
-pub const INTERLEAVED: bool = true;
+pub(crate) const INTERLEAVED: bool = true;
 
 type Deferred = Box<dyn FnOnce()>;
 
@@ -35,9 +36,9 @@ std::thread_local! {
 }
 
 /// An epoch guard. Memory that was reachable when it was created is not freed until it is dropped.
-pub struct Guard(u64);
+pub(crate) struct Guard(u64);
 
-pub fn pin() -> Guard {
+pub(crate) fn pin() -> Guard {
     EPOCH.with_borrow_mut(|epoch| {
         epoch.next += 1;
         epoch.active.insert(epoch.next);
@@ -64,7 +65,7 @@ impl Guard {
         });
     }
 
-    pub fn defer_without_collecting(&self, run: impl FnOnce() + Send + 'static) {
+    pub(crate) fn defer_without_collecting(&self, run: impl FnOnce() + Send + 'static) {
         self.defer(run);
     }
 
@@ -72,7 +73,7 @@ impl Guard {
     pub const fn collect(&self) {}
 
     /// Does nothing, like [`collect`](Self::collect).
-    pub const fn collect_if_due(&self) {}
+    pub(crate) const fn collect_if_due(&self) {}
 
     pub(crate) const fn request_collection(&self) {}
 }
@@ -148,12 +149,12 @@ impl PanicSafeWaker {
     }
 }
 
-pub fn drop_store_later(value: impl Send + 'static) {
+pub(crate) fn drop_store_later(value: impl Send + 'static) {
     drop_later(value);
 }
 
 /// Drops the value in place, because no modelled destructor blocks.
-pub fn drop_rejected(value: impl Send + 'static) {
+pub(crate) fn drop_rejected(value: impl Send + 'static) {
     drop(value);
 }
 
@@ -161,7 +162,7 @@ pub fn drop_rejected(value: impl Send + 'static) {
 pub const fn ask_again_for_threads() {}
 
 /// Stub for the number of stores waiting to be dropped, which tests do not track.
-pub const fn stores_leaving() -> usize {
+pub(crate) const fn stores_leaving() -> usize {
     0
 }
 
@@ -180,7 +181,7 @@ impl Home {
 }
 
 /// A mutex-based replacement for the lock-free queue.
-pub struct SegQueue<T>(Mutex<VecDeque<T>>);
+pub(crate) struct SegQueue<T>(Mutex<VecDeque<T>>);
 
 impl<T> SegQueue<T> {
     pub fn new() -> Self {

@@ -92,7 +92,7 @@ pub use settings::{CAPACITY_MAX, Settings};
 #[doc(hidden)]
 pub use stats::CacheStats;
 #[doc(hidden)]
-pub use store::{Change, Condition, Held, KeyRemoval, NotCommitted, Replacement, Store, Usage};
+pub use store::{Change, Condition, Held, KeyRemoval, NotCommitted, Store, Usage};
 
 #[cfg(not(feature = "interleaved"))]
 #[cfg(test)]

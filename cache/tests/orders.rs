@@ -54,7 +54,7 @@ mod sync {
     }
 }
 
-#[expect(dead_code, unreachable_pub, reason = "the cache uses and exports more of this module")]
+#[expect(dead_code, reason = "the cache uses more of this module")]
 #[path = "../src/sync/epoch.rs"]
 mod epoch;
 

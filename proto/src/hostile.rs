@@ -57,9 +57,9 @@ pub fn section_kinds() -> impl Iterator<Item = u8> {
 }
 
 /// The key of the fuzzed meshes. Captured packets in the corpus are encrypted with it.
-pub const KEY: [u8; 32] = [1; 32];
+pub(crate) const KEY: [u8; 32] = [1; 32];
 /// The cluster name of the fuzzed meshes.
-pub const CLUSTER: &str = "test";
+pub(crate) const CLUSTER: &str = "test";
 /// Number of inputs after which the node under test is replaced, so that a run covers both new and
 /// long-running nodes.
 const INPUTS_PER_NODE: u32 = 5_000;

@@ -18,7 +18,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 use crate::limits::KEYS_MAX;
 
 /// Length of a key, in bytes.
-pub const KEY_BYTES: usize = 32;
+pub(crate) const KEY_BYTES: usize = 32;
 
 /// The public identifier of a [`Key`], displayed and parsed as 8 hexadecimal digits.
 ///
@@ -243,7 +243,7 @@ impl Keyring {
 
     /// Returns the primary key, which encrypts outgoing packets.
     #[must_use]
-    pub fn sealing(&self) -> Option<&Key> {
+    pub(crate) fn sealing(&self) -> Option<&Key> {
         self.keys.first()
     }
 

@@ -36,8 +36,7 @@
 
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
-pub mod admit;
+mod admit;
 #[doc(hidden)]
 pub mod clock;
 #[doc(hidden)]

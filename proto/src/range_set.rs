@@ -69,7 +69,7 @@ impl RangeSet {
     }
 
     /// Removes every number up to and including `value`.
-    pub fn remove_to(&mut self, value: u64) {
+    pub(crate) fn remove_to(&mut self, value: u64) {
         let keep = self.ranges.partition_point(|&(_, hi)| hi <= value);
         self.ranges.drain(..keep);
         if let Some(first) = self.ranges.first_mut() {
@@ -78,7 +78,7 @@ impl RangeSet {
     }
 
     /// Removes the first range if it begins immediately after `mark`, and returns its end.
-    pub fn take_adjacent(&mut self, mark: u64) -> Option<u64> {
+    pub(crate) fn take_adjacent(&mut self, mark: u64) -> Option<u64> {
         let &(lo, hi) = self.ranges.first()?;
         (lo <= mark + 1).then(|| {
             self.ranges.remove(0);

@@ -19,7 +19,7 @@ const WORDS: usize = SHARDS / 64;
 
 /// Maximum number of namespaces that a [`Touched`] tracks individually, several times the limit of
 /// a batch. Beyond it, the set covers everything.
-pub const TOUCHED_NAMESPACES_MAX: usize = 64;
+pub(crate) const TOUCHED_NAMESPACES_MAX: usize = 64;
 
 /// Returns the shard of a hash, which is less than [`SHARDS`].
 #[must_use]
@@ -160,7 +160,7 @@ impl Touched {
 
     /// Returns the part of the set that lies within `shards`.
     #[must_use]
-    pub fn restricted_to(&self, shards: &ShardSet) -> Self {
+    pub(crate) fn restricted_to(&self, shards: &ShardSet) -> Self {
         let within = self
             .within
             .iter()
@@ -172,7 +172,7 @@ impl Touched {
 
     /// Returns the same namespaces, widened to all their shards.
     #[must_use]
-    pub fn whole_namespaces(&self) -> Self {
+    pub(crate) fn whole_namespaces(&self) -> Self {
         let within = self.within.keys().map(|name| (name.clone(), ShardSet::ALL)).collect();
         let everywhere = if self.everywhere.is_empty() { ShardSet::NONE } else { ShardSet::ALL };
         Self { everywhere, within }
@@ -191,7 +191,7 @@ impl Touched {
 
     /// Returns `true` if the set covers every shard of every namespace.
     #[must_use]
-    pub fn is_everything(&self) -> bool {
+    pub(crate) fn is_everything(&self) -> bool {
         self.everywhere.is_all()
     }
 
@@ -203,7 +203,7 @@ impl Touched {
 
     /// Returns `true` if the set names individual shards rather than only whole namespaces.
     #[must_use]
-    pub fn names_shards(&self) -> bool {
+    pub(crate) fn names_shards(&self) -> bool {
         self.everywhere.is_empty() && self.within.values().any(|shards| !shards.is_all())
     }
 

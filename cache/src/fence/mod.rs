@@ -95,7 +95,7 @@ impl Ticket {
     }
 
     /// Marks the value's tags as unknown, so that the invalidation of any tag removes it.
-    pub const fn unattached(self) -> Self {
+    pub(crate) const fn unattached(self) -> Self {
         Self { seq: self.seq | UNATTACHED, ..self }
     }
 

@@ -43,10 +43,10 @@ pub use self::observer::Observer;
 use self::observer::Observers;
 #[doc(hidden)]
 pub use self::onset::Onset;
+pub use self::share::Share;
 use self::share::WeakShare;
 #[doc(hidden)]
 pub use self::share::{Arrival, Usable};
-pub use self::share::{Landed, Share};
 use crate::sync::{Mutex, MutexGuard, PoisonError, thread_local};
 use crate::{Held, Store, Ticket};
 

@@ -61,7 +61,6 @@ use sweep::SweepState;
 pub use attachments::Usage;
 pub use group::{Change, Condition, NotCommitted};
 pub use ownership::Held;
-pub use push::Replacement;
 pub use received::KeyRemoval;
 #[cfg(all(test, not(feature = "interleaved")))]
 pub(crate) use sweep::FREE_INTERVAL;

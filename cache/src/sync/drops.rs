@@ -36,7 +36,7 @@ pub fn drop_later(value: impl Send + 'static) {
 }
 
 /// Like [`drop_later`], for the contents of a whole store. Counted by [`stores_leaving`].
-pub fn drop_store_later(value: impl Send + 'static) {
+pub(crate) fn drop_store_later(value: impl Send + 'static) {
     QUEUED_STORES.fetch_add(1, Relaxed);
     DROPS.leave(move || {
         quietly(|| drop(value));
@@ -48,7 +48,7 @@ pub fn drop_store_later(value: impl Send + 'static) {
 ///
 /// The wait bounds memory as dropping in place would. It ends if a destructor blocks, so values
 /// accumulate only while their callers would otherwise hang. [`drops_state`] counts them.
-pub fn drop_rejected(value: impl Send + 'static) {
+pub(crate) fn drop_rejected(value: impl Send + 'static) {
     if !REJECTS.can_assist() {
         return quietly(|| drop(value));
     }
@@ -61,7 +61,7 @@ pub fn drop_rejected(value: impl Send + 'static) {
 }
 
 /// Returns the number of stores that are queued or being dropped.
-pub fn stores_leaving() -> usize {
+pub(crate) fn stores_leaving() -> usize {
     QUEUED_STORES.load(Relaxed)
 }
 

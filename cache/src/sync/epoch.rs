@@ -94,7 +94,7 @@ pub(super) struct Slot {
 }
 
 /// An epoch guard. Memory that was reachable since it was created is not freed until it is dropped.
-pub struct Guard {
+pub(crate) struct Guard {
     slot: &'static Slot,
     /// Makes the guard `!Send`, because the slot's depth is updated without synchronisation.
     not_send: PhantomData<*const ()>,
@@ -259,12 +259,12 @@ impl Slot {
 impl Guard {
     /// Returns an index that is unique among running threads, and small if there are few threads.
     #[inline]
-    pub const fn thread(&self) -> usize {
+    pub(crate) const fn thread(&self) -> usize {
         self.slot.index
     }
 
     /// Runs `run` some time after all currently held guards are dropped.
-    pub fn defer(&self, run: impl FnOnce() + Send + 'static) {
+    pub(crate) fn defer(&self, run: impl FnOnce() + Send + 'static) {
         self.defer_without_collecting(run);
         self.collect_if_due();
     }
@@ -291,7 +291,7 @@ impl Guard {
     }
 
     /// Runs a collection now, instead of leaving deferred work to other threads.
-    pub fn collect(&self) {
+    pub(crate) fn collect(&self) {
         self.slot.collector.collect();
     }
 }

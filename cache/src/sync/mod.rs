@@ -18,19 +18,19 @@ use std::cell::Cell;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+pub use std::sync::Mutex;
 pub use std::sync::atomic;
-pub use std::sync::{Mutex, MutexGuard, PoisonError};
-pub use std::thread_local;
+pub(crate) use std::sync::{MutexGuard, PoisonError};
+pub(crate) use std::thread_local;
 
-pub use crossbeam::queue::SegQueue;
+pub(crate) use crossbeam::queue::SegQueue;
 
 use atomic::Ordering::{Relaxed, SeqCst};
 use epoch::{Collector, Slot};
 
-pub use drops::{
-    drop_later, drop_rejected, drop_store_later, drops_state, quietly, stores_leaving,
-};
-pub use epoch::Guard;
+pub use drops::{drop_later, drops_state, quietly};
+pub(crate) use drops::{drop_rejected, drop_store_later, stores_leaving};
+pub(crate) use epoch::Guard;
 pub use executor::{DECODES, LOG, ask_again_for_threads, contain};
 pub use fork::{after_fork, before_fork, forked};
 pub use process::Home;
@@ -40,7 +40,7 @@ pub use worker::Worker;
 
 /// Whether a test scheduler controls the interleavings. Its primitives cannot be created from
 /// zeroed memory, and it needs small tables.
-pub const INTERLEAVED: bool = false;
+pub(crate) const INTERLEAVED: bool = false;
 
 /// The collector shared by all caches in the process.
 static COLLECTOR: LazyLock<Collector> = LazyLock::new(Collector::new);
@@ -65,7 +65,7 @@ impl Drop for SlotReleaser {
 
 /// Pins the current thread. Memory that it can reach is not freed until the guard is dropped.
 #[inline]
-pub fn pin() -> Guard {
+pub(crate) fn pin() -> Guard {
     match SLOT.get() {
         Some(slot) => slot.pin(),
         None => pin_first(),

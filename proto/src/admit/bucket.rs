@@ -9,7 +9,7 @@ use crate::time::Instant;
 
 /// A rate limit: a burst size and a sustained rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rate {
+pub(crate) struct Rate {
     /// The bucket's capacity, in tokens.
     pub burst: u64,
     /// The refill rate, in tokens per second.
@@ -24,14 +24,14 @@ impl Rate {
 
 /// A token bucket, stored as the time at which it will be full again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Bucket {
+pub(crate) struct Bucket {
     full_at: Instant,
 }
 
 impl Bucket {
     /// Takes `amount` tokens, or returns `false` if too few are left. A full bucket also grants
     /// more than the burst size, and goes into debt.
-    pub fn take(&mut self, now: Instant, rate: Rate, amount: u64) -> bool {
+    pub(crate) fn take(&mut self, now: Instant, rate: Rate, amount: u64) -> bool {
         let from = self.full_at.max(now).as_nanos();
         let needed = rate.nanos(amount.min(rate.burst));
         let fits = (from - now.as_nanos()).saturating_add(needed) <= rate.nanos(rate.burst);
@@ -47,7 +47,7 @@ const SLOTS: usize = 1_024;
 
 /// A per-address rate limit combined with a global one.
 #[derive(Clone, Debug)]
-pub struct Buckets {
+pub(crate) struct Buckets {
     per_address: Rate,
     global: Rate,
     seed: u64,
@@ -59,20 +59,20 @@ impl Buckets {
     /// Creates full buckets. Keep `seed` secret, or an attacker could choose addresses that share a
     /// bucket with a victim's.
     #[must_use]
-    pub fn new(per_address: Rate, global: Rate, seed: u64) -> Self {
+    pub(crate) fn new(per_address: Rate, global: Rate, seed: u64) -> Self {
         let slots = vec![Bucket::default(); SLOTS].into_boxed_slice();
         Self { per_address, global, seed, slots, total: Bucket::default() }
     }
 
     /// Takes a token for an unverified `ip`, and returns whether one was available. The address's
     /// bucket is checked first, so one address cannot drain the global bucket.
-    pub fn take(&mut self, now: Instant, ip: IpAddr) -> bool {
+    pub(crate) fn take(&mut self, now: Instant, ip: IpAddr) -> bool {
         self.take_from(now, ip, 0)
     }
 
     /// Like [`take`](Self::take), for a verified address. Processes on one host have separate
     /// limits.
-    pub fn take_for(&mut self, now: Instant, addr: SocketAddr) -> bool {
+    pub(crate) fn take_for(&mut self, now: Instant, addr: SocketAddr) -> bool {
         self.take_from(now, addr.ip(), addr.port())
     }
 

@@ -35,9 +35,9 @@ use crate::wire::section::Cookie;
 
 use self::pace::ChallengeLimiter;
 
-pub use self::bucket::{Bucket, Buckets, Rate};
-pub use self::quarantine::{QUARANTINE, Quarantine};
-pub use self::replay_window::{REPLAY_WINDOW, ReplayWindow};
+pub(crate) use self::bucket::{Bucket, Buckets, Rate};
+pub(crate) use self::quarantine::Quarantine;
+pub(crate) use self::replay_window::ReplayWindow;
 
 /// Per-address and global limits on key derivations for unverified senders. They allow a whole rack
 /// to restart at once, and keep the cost of a flood below 1% of a core.
@@ -53,7 +53,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(60);
 const FORGET_AFTER: Duration = Duration::from_secs(60 * 60);
 /// The verification status of a packet's sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub(crate) enum Standing {
     /// A verified sender at a verified address.
     Proven,
     /// A verified sender at an unverified address.
@@ -117,7 +117,7 @@ struct KeyedGate {
 }
 
 /// Encrypts outgoing packets, and authenticates and admits incoming ones.
-pub struct Gate(Option<Box<KeyedGate>>);
+pub(crate) struct Gate(Option<Box<KeyedGate>>);
 
 impl fmt::Debug for Gate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -129,7 +129,12 @@ impl fmt::Debug for Gate {
 impl Gate {
     /// Creates the gate for the sender `local_id`. With an empty keyring, packets are unencrypted.
     #[must_use]
-    pub fn new(local_id: SenderId, cluster: &ClusterName, suite: Suite, keyring: Keyring) -> Self {
+    pub(crate) fn new(
+        local_id: SenderId,
+        cluster: &ClusterName,
+        suite: Suite,
+        keyring: Keyring,
+    ) -> Self {
         let Some(first) = keyring.sealing() else { return Self(None) };
         let root = first.root(cluster.as_str());
         let cookies = root.child(&[b"cookies ", &local_id[..]].concat());
@@ -165,14 +170,14 @@ impl Gate {
 
     /// Returns the length of the tag or checksum that follows the body, in bytes.
     #[must_use]
-    pub const fn overhead(&self) -> usize {
+    pub(crate) const fn overhead(&self) -> usize {
         if self.0.is_some() { TAG_BYTES } else { PLAIN_TAG_BYTES }
     }
 
     /// Returns the suite and key ID for a packet header, both 0 without keys. Selects `wanted` if
     /// it is in the keyring, and otherwise the primary key.
     #[must_use]
-    pub fn method(&self, wanted: Option<KeyId>) -> (u8, u32) {
+    pub(crate) fn method(&self, wanted: Option<KeyId>) -> (u8, u32) {
         let Some(keyed) = &self.0 else { return (0, 0) };
         let id = wanted.filter(|id| keyed.keyring.find(*id).is_some());
         let id = id.or_else(|| keyed.keyring.sealing().map(Key::id));
@@ -181,7 +186,7 @@ impl Gate {
 
     /// Encrypts or checksums a packet in place. `packet[..body_offset]` is the encoded header, and
     /// the rest is the body.
-    pub fn seal(&self, header: &Header, packet: &mut Vec<u8>, body_offset: usize) {
+    pub(crate) fn seal(&self, header: &Header, packet: &mut Vec<u8>, body_offset: usize) {
         let Some(keyed) = &self.0 else { return seal::seal_plain(packet, body_offset) };
         let cipher =
             keyed.outgoing_ciphers.iter().find(|cipher| cipher.id().number() == header.key_id);
@@ -197,7 +202,7 @@ impl Gate {
     /// # Errors
     /// Returns [`DropReason::UnknownKey`], [`DropReason::Truncated`], [`DropReason::Replayed`],
     /// [`DropReason::Throttled`] or [`DropReason::BadTag`]. `body` must then be ignored.
-    pub fn open(
+    pub(crate) fn open(
         &mut self,
         now: Instant,
         from: SocketAddr,
@@ -239,7 +244,7 @@ impl Gate {
     }
 
     /// Returns the cookie for `sender` at `from`, or `None` if one was sent too recently.
-    pub fn challenge(
+    pub(crate) fn challenge(
         &mut self,
         now: Instant,
         from: SocketAddr,
@@ -250,7 +255,7 @@ impl Gate {
 
     /// Checks an echoed cookie. If it is valid, marks the packet's sender and address as verified
     /// and returns `true`.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         now: Instant,
         from: SocketAddr,
@@ -262,13 +267,13 @@ impl Gate {
 
     /// Returns the keyring, or `None` if the mesh is unencrypted.
     #[must_use]
-    pub fn ring(&self) -> Option<&Keyring> {
+    pub(crate) fn ring(&self) -> Option<&Keyring> {
         self.0.as_ref().map(|keyed| &keyed.keyring)
     }
 
     /// Returns the cipher suite for outgoing packets, or `None` if the mesh is unencrypted.
     #[must_use]
-    pub fn suite(&self) -> Option<Suite> {
+    pub(crate) fn suite(&self) -> Option<Suite> {
         self.0.as_ref().map(|keyed| keyed.suite)
     }
 
@@ -276,7 +281,7 @@ impl Gate {
     ///
     /// # Errors
     /// Returns [`KeyError`] if the key cannot be added. The keyring is unchanged.
-    pub fn add_key(&mut self, key: Key) -> Result<(), KeyError> {
+    pub(crate) fn add_key(&mut self, key: Key) -> Result<(), KeyError> {
         let keyed = self.0.as_mut().ok_or(KeyError::NoKeys)?;
         let root = key.root(keyed.cluster.as_str());
         let id = key.id();
@@ -290,7 +295,7 @@ impl Gate {
     ///
     /// # Errors
     /// Returns [`KeyError`] if the key is not in the keyring. The keyring is unchanged.
-    pub fn use_key(&mut self, id: KeyId) -> Result<(), KeyError> {
+    pub(crate) fn use_key(&mut self, id: KeyId) -> Result<(), KeyError> {
         let keyed = self.0.as_mut().ok_or(KeyError::NoKeys)?;
         keyed.keyring.use_key(id)
     }
@@ -299,7 +304,7 @@ impl Gate {
     ///
     /// # Errors
     /// Returns [`KeyError`] if the key is absent or primary. The keyring is unchanged.
-    pub fn drop_key(&mut self, id: KeyId) -> Result<(), KeyError> {
+    pub(crate) fn drop_key(&mut self, id: KeyId) -> Result<(), KeyError> {
         let keyed = self.0.as_mut().ok_or(KeyError::NoKeys)?;
         keyed.keyring.drop_key(id)?;
         keyed.roots.retain(|(root, _)| *root != id);
@@ -313,19 +318,19 @@ impl Gate {
 
     /// Returns the number of verified senders.
     #[must_use]
-    pub fn senders(&self) -> usize {
+    pub(crate) fn senders(&self) -> usize {
         self.0.as_ref().map_or(0, |keyed| keyed.senders.len())
     }
 
     /// Returns the memory used by replay windows, in bytes. Idle senders use none.
     #[must_use]
-    pub fn window_bytes(&self) -> usize {
+    pub(crate) fn window_bytes(&self) -> usize {
         let keyed = self.0.iter();
         keyed.flat_map(|keyed| keyed.senders.values()).map(|sender| sender.window.bytes()).sum()
     }
 
     /// Panics if a limit is exceeded. For tests and simulators.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let Some(keyed) = &self.0 else { return };
         assert!(keyed.senders.len() <= SENDERS_MAX && keyed.unverified.len() <= STRANGERS_MAX);
         for sender in keyed.senders.values() {

@@ -13,7 +13,7 @@ use crate::time::Instant;
 /// Tolerated rate of violations. The burst allows for unforeseen differences between versions.
 const TOLERATED_RATE: Rate = Rate { burst: 32, per_second: 1 };
 /// How long a quarantine lasts after the last violation.
-pub const QUARANTINE: Duration = Duration::from_secs(60);
+pub(crate) const QUARANTINE: Duration = Duration::from_secs(60);
 /// Maximum number of tracked peers. At the limit, the peer whose last violation is oldest is
 /// evicted.
 const PEERS_MAX: usize = 1_024;
@@ -27,13 +27,13 @@ struct Record {
 
 /// Tracks protocol violations and quarantine for each peer.
 #[derive(Clone, Debug, Default)]
-pub struct Quarantine {
+pub(crate) struct Quarantine {
     peers: BTreeMap<PeerId, Record>,
 }
 
 impl Quarantine {
     /// Records a violation. Returns `true` if it starts a new quarantine.
-    pub fn record_violation(&mut self, now: Instant, peer: PeerId) -> bool {
+    pub(crate) fn record_violation(&mut self, now: Instant, peer: PeerId) -> bool {
         if !self.peers.contains_key(&peer) && self.peers.len() >= PEERS_MAX {
             let oldest = self.peers.iter().min_by_key(|(_, record)| record.last_violation);
             if let Some(oldest) = oldest.map(|(peer, _)| *peer) {
@@ -51,12 +51,12 @@ impl Quarantine {
 
     /// Returns `true` if the peer is quarantined.
     #[must_use]
-    pub fn is_quarantined(&self, now: Instant, peer: PeerId) -> bool {
+    pub(crate) fn is_quarantined(&self, now: Instant, peer: PeerId) -> bool {
         self.peers.get(&peer).is_some_and(|record| now < record.until)
     }
 
     /// Returns all quarantined peers.
-    pub fn quarantined(&self, now: Instant) -> impl Iterator<Item = PeerId> {
+    pub(crate) fn quarantined(&self, now: Instant) -> impl Iterator<Item = PeerId> {
         self.peers.iter().filter(move |(_, record)| now < record.until).map(|(peer, _)| *peer)
     }
 }

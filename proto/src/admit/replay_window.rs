@@ -11,7 +11,7 @@
 const WORDS: usize = 128;
 /// Number of counters tracked below the newest. Older counters are treated as replays. At 100,000
 /// packets per second, this tolerates 80 ms of reordering.
-pub const REPLAY_WINDOW: u64 = (WORDS as u64 - 1) * 64;
+pub(crate) const REPLAY_WINDOW: u64 = (WORDS as u64 - 1) * 64;
 /// Capacity of the list, chosen so that the list and its floor fill one cache line.
 const LIST_CAPACITY: usize = 14;
 /// Marks an empty slot in the list.
@@ -19,7 +19,7 @@ const NONE: u32 = u32::MAX;
 
 /// The packet counters seen from one sender.
 #[derive(Clone, Debug, Default)]
-pub struct ReplayWindow {
+pub(crate) struct ReplayWindow {
     /// One above the greatest counter seen.
     top: u64,
     seen: Seen,
@@ -69,13 +69,13 @@ const fn word_of(counter: u64) -> usize {
 impl ReplayWindow {
     /// Creates a window in which every counter up to `counter` has been seen.
     #[must_use]
-    pub const fn after(counter: u64) -> Self {
+    pub(crate) const fn after(counter: u64) -> Self {
         Self { top: counter.saturating_add(1), seen: Seen::All }
     }
 
     /// Returns `true` if `counter` has not been seen. `u64::MAX` is never new.
     #[must_use]
-    pub fn is_new(&self, counter: u64) -> bool {
+    pub(crate) fn is_new(&self, counter: u64) -> bool {
         if counter >= self.top {
             return counter != u64::MAX;
         }
@@ -90,7 +90,7 @@ impl ReplayWindow {
     }
 
     /// Marks `counter` as seen. It must have passed [`is_new`](Self::is_new).
-    pub fn mark(&mut self, counter: u64) {
+    pub(crate) fn mark(&mut self, counter: u64) {
         let top = self.top.max(counter + 1);
         if matches!(self.seen, Seen::All) {
             self.seen = Seen::List(Box::new(CounterList {
@@ -136,7 +136,7 @@ impl ReplayWindow {
 
     /// Returns the size of the list or bitmap, in bytes.
     #[must_use]
-    pub const fn bytes(&self) -> usize {
+    pub(crate) const fn bytes(&self) -> usize {
         match &self.seen {
             Seen::All => 0,
             Seen::List(_) => size_of::<CounterList>(),
@@ -145,7 +145,7 @@ impl ReplayWindow {
     }
 
     /// Frees the list or bitmap. All counters below the newest then count as seen.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.seen = Seen::All;
     }
 }

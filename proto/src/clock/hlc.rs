@@ -12,7 +12,7 @@ use crate::time::Wall;
 /// Maximum lead of a peer's timestamp over the local wall clock. Later timestamps are ignored.
 ///
 /// NTP keeps hosts within tens of milliseconds; a minute allows for hosts without it.
-pub const HLC_AHEAD_MAX: Duration = Duration::from_secs(60);
+pub(crate) const HLC_AHEAD_MAX: Duration = Duration::from_secs(60);
 
 const COUNTER_BITS: u32 = 16;
 
@@ -53,7 +53,7 @@ impl fmt::Debug for Hlc {
 /// The error returned for a timestamp too far in the future. The clock is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("timestamp {stamp} is {ahead_ms} ms ahead of the local clock; check clock synchronisation")]
-pub struct TooFarAhead {
+pub(crate) struct TooFarAhead {
     /// The rejected timestamp.
     pub stamp: Hlc,
     /// Its lead over the local wall clock, in milliseconds.
@@ -62,13 +62,13 @@ pub struct TooFarAhead {
 
 /// A peer's hybrid logical clock.
 #[derive(Clone, Debug, Default)]
-pub struct HybridClock {
+pub(crate) struct HybridClock {
     last: u64,
 }
 
 impl HybridClock {
     /// Returns a timestamp greater than all timestamps issued or observed so far.
-    pub fn tick(&mut self, wall: Wall) -> Hlc {
+    pub(crate) fn tick(&mut self, wall: Wall) -> Hlc {
         self.last = Hlc::from_wall(wall).max(self.last + 1);
         Hlc(self.last)
     }
@@ -77,7 +77,7 @@ impl HybridClock {
     ///
     /// # Errors
     /// Returns [`TooFarAhead`] if it leads the local wall clock by more than [`HLC_AHEAD_MAX`].
-    pub fn observe(&mut self, stamp: Hlc, wall: Wall) -> Result<(), TooFarAhead> {
+    pub(crate) fn observe(&mut self, stamp: Hlc, wall: Wall) -> Result<(), TooFarAhead> {
         let ahead_ms = stamp.millis().saturating_sub(wall.as_millis());
         if u128::from(ahead_ms) > HLC_AHEAD_MAX.as_millis() {
             return Err(TooFarAhead { stamp, ahead_ms });

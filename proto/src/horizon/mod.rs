@@ -50,7 +50,7 @@ use self::proofs::StreamProofs;
 use self::queries::{OpenQueries, OpenQuery};
 
 pub(crate) use self::departed::Departed;
-pub use self::reply::Replies;
+pub(crate) use self::reply::Replies;
 
 /// Maximum number of tracked streams: a full stream table, plus members that have issued nothing.
 const TRACKED_MAX: usize = STREAMS_MAX + MEMBERS_MAX;
@@ -156,7 +156,7 @@ impl<I: Iterator<Item = (Origin, Seq, Seq)>> PositionCursor<'_, I> {
 
 /// The state machine that computes the freshness watermark from per-stream proofs.
 #[derive(Debug)]
-pub struct Horizon {
+pub(crate) struct Horizon {
     /// Queries from other peers that are waiting for the publish queue.
     pub replies: Replies,
     config: HorizonConfig,
@@ -194,7 +194,7 @@ pub struct Horizon {
 impl Horizon {
     /// Creates a watermark with no proofs.
     #[must_use]
-    pub fn new(config: HorizonConfig) -> Self {
+    pub(crate) fn new(config: HorizonConfig) -> Self {
         let view = HorizonView {
             proven: None,
             policy: config.policy,
@@ -230,7 +230,7 @@ impl Horizon {
 
     /// Returns a snapshot of the current state.
     #[must_use]
-    pub const fn view(&self) -> HorizonView {
+    pub(crate) const fn view(&self) -> HorizonView {
         self.view
     }
 
@@ -239,7 +239,7 @@ impl Horizon {
     ///
     /// While any stream is excluded, unknown streams may be excluded too.
     #[must_use]
-    pub fn leaves_out(&self, origin: Origin, streams: &Streams) -> bool {
+    pub(crate) fn leaves_out(&self, origin: Origin, streams: &Streams) -> bool {
         let is_excluded = |proofs: &StreamProofs| {
             !proofs.counted && !proofs.is_done(positions_of(streams, origin).0)
         };
@@ -249,7 +249,7 @@ impl Horizon {
 
     /// Returns `true` if this stream is known and not closed, and its origin is not replaced.
     #[must_use]
-    pub fn is_open(&self, origin: Origin) -> bool {
+    pub(crate) fn is_open(&self, origin: Origin) -> bool {
         self.tracked.get(&origin).is_some_and(|it| it.closed.is_none() && !it.is_replaced())
     }
 
@@ -260,23 +260,23 @@ impl Horizon {
     }
 
     /// Declares that other peers exist, so that an empty member list does not prove freshness.
-    pub const fn expect_others(&mut self) {
+    pub(crate) const fn expect_others(&mut self) {
         self.expects_others = true;
     }
 
     /// Returns `true` if other peers were declared to exist, or any member has been live.
     #[must_use]
-    pub const fn expects_others(&self) -> bool {
+    pub(crate) const fn expects_others(&self) -> bool {
         self.expects_others
     }
 
     /// Declares whether this peer's network is down. If so, only proofs advance the watermark.
-    pub const fn set_cut_off(&mut self, is_cut_off: bool) {
+    pub(crate) const fn set_cut_off(&mut self, is_cut_off: bool) {
         self.is_cut_off = is_cut_off;
     }
 
     /// Records that this generation of a member is live.
-    pub fn up(&mut self, origin: Origin, streams: &Streams, now: Instant) {
+    pub(crate) fn up(&mut self, origin: Origin, streams: &Streams, now: Instant) {
         self.expects_others = true;
         let before = self.live.insert(origin.peer, origin.boot);
         self.links.add(origin.peer, now);
@@ -302,7 +302,7 @@ impl Horizon {
     }
 
     /// Records that a member is no longer live.
-    pub fn down(&mut self, peer: PeerId, now: Instant) {
+    pub(crate) fn down(&mut self, peer: PeerId, now: Instant) {
         if let Some(boot) = self.live.remove(&peer) {
             self.mark_down(Origin { peer, boot }, now);
         }
@@ -326,19 +326,19 @@ impl Horizon {
     ///
     /// This happens if the wall clock went back between restarts. That stream may be empty.
     #[must_use]
-    pub fn later_life(&self, own: Origin) -> Option<Boot> {
+    pub(crate) fn later_life(&self, own: Origin) -> Option<Boot> {
         let newest = Origin { boot: Boot(u64::MAX), ..own };
         let (last, _) = self.tracked.range(..=newest).next_back()?;
         (last.peer == own.peer && last.boot > own.boot).then_some(last.boot)
     }
 
     /// Selects the aggregators again after this peer has changed its name.
-    pub fn renamed(&mut self) {
+    pub(crate) fn renamed(&mut self) {
         self.aggregators.clear();
     }
 
     /// Closes a stream at `head`, as reported by its origin or by another peer.
-    pub fn close(&mut self, origin: Origin, head: Seq) {
+    pub(crate) fn close(&mut self, origin: Origin, head: Seq) {
         if let Some(proofs) = self.tracked.get_mut(&origin) {
             proofs.closed = proofs.closed.max(Some(head));
             self.dirty = true;
@@ -347,7 +347,7 @@ impl Horizon {
 
     /// Closes a peer's streams at their known heads, at an operator's request, and returns their
     /// number. Has no effect on a live member.
-    pub fn forget(&mut self, peer: PeerId, streams: &Streams) -> usize {
+    pub(crate) fn forget(&mut self, peer: PeerId, streams: &Streams) -> usize {
         let peer_streams = Origin { peer, boot: Boot(0) }..=Origin { peer, boot: Boot(u64::MAX) };
         let mut forgotten = 0;
         for (&origin, proofs) in self.tracked.range_mut(peer_streams) {
@@ -365,7 +365,7 @@ impl Horizon {
     // Streams.
 
     /// Records that a stream exists, even if none of its records has been received.
-    pub fn learn(&mut self, origin: Origin, now: Instant) {
+    pub(crate) fn learn(&mut self, origin: Origin, now: Instant) {
         if let Some(proofs) = self.tracked.get_mut(&origin) {
             if !std::mem::replace(&mut proofs.is_listed, true) {
                 // The outstanding queries do not cover it.
@@ -452,7 +452,7 @@ impl Horizon {
     }
 
     /// Returns the queries that are due, with their recipients.
-    pub fn due(
+    pub(crate) fn due(
         &mut self,
         now: Instant,
         streams: &Streams,
@@ -519,12 +519,12 @@ impl Horizon {
 
     /// Returns `true` if a listing belongs to an outstanding query. Other listings are ignored.
     #[must_use]
-    pub fn expects(&self, from: PeerId, nonce: u64) -> bool {
+    pub(crate) fn expects(&self, from: PeerId, nonce: u64) -> bool {
         self.queries.is_in_flight(from, nonce)
     }
 
     /// Processes a reply. The caller must first pass its head to `streams`.
-    pub fn answered(
+    pub(crate) fn answered(
         &mut self,
         from: Origin,
         reply: FreshnessReply,
@@ -538,7 +538,13 @@ impl Horizon {
     }
 
     /// Processes a listing. The caller must first pass its entries to `streams`.
-    pub fn listed(&mut self, from: Origin, listing: &Listing, streams: &Streams, now: Instant) {
+    pub(crate) fn listed(
+        &mut self,
+        from: Origin,
+        listing: &Listing,
+        streams: &Streams,
+        now: Instant,
+    ) {
         self.sync_streams(streams, now);
         for &(origin, head) in &listing.entries {
             if listing.class == Class::Closed {
@@ -619,12 +625,12 @@ impl Horizon {
     // Computing the watermark.
 
     /// Records that more of a stream was applied, which may complete pending proofs.
-    pub fn applied(&mut self, origin: Origin) {
+    pub(crate) fn applied(&mut self, origin: Origin) {
         self.dirty |= self.tracked.get(&origin).is_some_and(StreamProofs::has_pending);
     }
 
     /// Recomputes the watermark if its inputs have changed.
-    pub fn reckon(&mut self, streams: &Streams, now: Instant) {
+    pub(crate) fn reckon(&mut self, streams: &Streams, now: Instant) {
         if !self.dirty || now < self.recomputed_at + RECOMPUTE_INTERVAL {
             return;
         }
@@ -693,13 +699,13 @@ impl Horizon {
 
     /// Returns the next deadline.
     #[must_use]
-    pub fn poll_timeout(&self) -> Instant {
+    pub(crate) fn poll_timeout(&self) -> Instant {
         let query_at = self.query_deadline();
         if self.dirty { query_at.min(self.recomputed_at + RECOMPUTE_INTERVAL) } else { query_at }
     }
 
     /// Checks the internal invariants, and panics if one is violated.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         self.queries.check_invariants();
         assert!(self.tracked.len() <= TRACKED_MAX, "too many tracked streams");
         for proofs in self.tracked.values() {

@@ -26,7 +26,7 @@ type Queued = [usize; Priority::COUNT];
 
 /// Queries waiting for the publish queue. A member's newer query replaces its older one.
 #[derive(Debug, Default)]
-pub struct Replies {
+pub(crate) struct Replies {
     arrived: BTreeMap<PeerId, (Origin, FreshnessQuery)>,
     waiting: BTreeMap<PeerId, (Origin, FreshnessQuery)>,
     /// When the queries in `waiting` were admitted, and how many records are still queued ahead of
@@ -36,7 +36,7 @@ pub struct Replies {
 
 impl Replies {
     /// Records a query from a live member.
-    pub fn asked(&mut self, from: Origin, query: FreshnessQuery) {
+    pub(crate) fn asked(&mut self, from: Origin, query: FreshnessQuery) {
         self.arrived.insert(from.peer, (from, query));
     }
 
@@ -45,7 +45,7 @@ impl Replies {
     ///
     /// Priorities are counted separately, so a later high-priority record is not mistaken for an
     /// earlier one that is still waiting.
-    pub fn queued(&mut self, now: Instant, queued: Queued) {
+    pub(crate) fn queued(&mut self, now: Instant, queued: Queued) {
         if let Some((_, remaining)) = &mut self.barrier {
             *remaining = std::array::from_fn(|at| queued[at].min(remaining[at]));
         }
@@ -56,7 +56,7 @@ impl Replies {
     }
 
     /// Records that one record has left the driver's queue.
-    pub const fn took_one(&mut self, priority: Priority) {
+    pub(crate) const fn took_one(&mut self, priority: Priority) {
         if let Some((_, remaining)) = &mut self.barrier {
             let remaining = &mut remaining[priority as usize];
             *remaining = remaining.saturating_sub(1);
@@ -65,13 +65,13 @@ impl Replies {
 
     /// Returns `true` if some queries can be answered now.
     #[must_use]
-    pub fn are_ready(&self) -> bool {
+    pub(crate) fn are_ready(&self) -> bool {
         self.barrier.is_some_and(|(_, remaining)| remaining == Queued::default())
     }
 
     /// Removes and returns the queries that can be answered, with the time at which the queue was
     /// measured for them. The caller must have numbered all dequeued records.
-    pub fn take_ready(&mut self) -> Option<(Instant, Vec<(Origin, FreshnessQuery)>)> {
+    pub(crate) fn take_ready(&mut self) -> Option<(Instant, Vec<(Origin, FreshnessQuery)>)> {
         let (at, _) = self.barrier.take_if(|(_, remaining)| *remaining == Queued::default())?;
         Some((at, std::mem::take(&mut self.waiting).into_values().collect()))
     }
@@ -97,7 +97,7 @@ impl Horizon {
     }
 
     /// Builds the response to a query as of `at`, which must be after the query arrived.
-    pub fn answer(
+    pub(crate) fn answer(
         &mut self,
         requester: Origin,
         query: &FreshnessQuery,

@@ -19,7 +19,7 @@ use super::view::MemberEvent;
 use crate::time::Instant;
 
 /// Maximum number of candidate host addresses. Further addresses are ignored.
-pub const ADDRESSES_MAX: usize = 64;
+pub(crate) const ADDRESSES_MAX: usize = 64;
 /// Time that a peer which sent a hello is given to reach the advertised address, before this peer
 /// switches addresses. Shorter than the interval between the first two hellos to a seed, so that
 /// the second reply decides.

@@ -17,9 +17,9 @@ use crate::id::{Boot, PeerId};
 use crate::time::Instant;
 
 /// Maximum number of seeds. Further addresses, for example from a large DNS record, are ignored.
-pub const SEEDS_MAX: usize = 256;
+pub(crate) const SEEDS_MAX: usize = 256;
 /// Maximum number of down members to retry. At the limit, the one down longest is dropped.
-pub const DEAD_MAX: usize = 1_024;
+pub(crate) const DEAD_MAX: usize = 1_024;
 /// Maximum number of outstanding hello requests. At the limit, the oldest nonce is dropped and its
 /// reply is ignored.
 const NONCES_MAX: usize = 256;

@@ -18,7 +18,7 @@ use super::identity::Identity;
 use crate::id::Boot;
 
 /// Maximum length of a hello, in bytes. Every request is padded to this length.
-pub const HELLO_BYTES_MAX: usize = 1 + 8 + IDENTITY_BYTES_MAX + 1 + 18 + 8 + 4 + 18;
+pub(crate) const HELLO_BYTES_MAX: usize = 1 + 8 + IDENTITY_BYTES_MAX + 1 + 18 + 8 + 4 + 18;
 
 const SEEN_PRESENT: u8 = 1;
 const SEEN_IPV6: u8 = 2;

@@ -30,7 +30,7 @@ use crate::time::Instant;
 /// Maximum number of known members, including dead ones. Limited because foca searches its list
 /// linearly. At the limit, the member that has been gone longest is forgotten. If all are live, new
 /// members are rejected.
-pub const MEMBERS_MAX: usize = 8_192;
+pub(crate) const MEMBERS_MAX: usize = 8_192;
 /// Interval between sweeps for members that have been down or absent for a long time.
 const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 /// A joining peer requests member lists from random members, until this many consecutive requests
@@ -342,7 +342,7 @@ impl Membership {
     }
 
     /// Returns the next event.
-    pub fn poll_event(&mut self) -> Option<MemberEvent> {
+    pub(crate) fn poll_event(&mut self) -> Option<MemberEvent> {
         let event = self.events.pop_front();
         if event.is_none() {
             self.events.shrink_to(QUEUE_KEPT);
@@ -374,7 +374,7 @@ impl Membership {
 
     /// Returns the number of other members that are alive or suspect.
     #[must_use]
-    pub fn live_len(&self) -> usize {
+    pub(crate) fn live_len(&self) -> usize {
         self.view.live_len()
     }
 
@@ -398,7 +398,7 @@ impl Membership {
 
     /// Returns the number of messages discarded because the driver did not poll for them.
     #[must_use]
-    pub const fn transmits_dropped(&self) -> u64 {
+    pub(crate) const fn transmits_dropped(&self) -> u64 {
         self.transmits.dropped()
     }
 
@@ -440,12 +440,12 @@ impl Membership {
 
     /// Returns the interval between multicast hellos for the current mesh size.
     #[must_use]
-    pub fn multicast_period(&self) -> Duration {
+    pub(crate) fn multicast_period(&self) -> Duration {
         super::contact::multicast_period(self.live_len() + 1)
     }
 
     /// Enables or disables multicast discovery.
-    pub fn set_multicast(&mut self, now: Instant, on: bool) {
+    pub(crate) fn set_multicast(&mut self, now: Instant, on: bool) {
         if !self.left {
             self.contacts.set_multicast(now, on);
         }
@@ -460,7 +460,7 @@ impl Membership {
     }
 
     /// Sends a hello request to discover the peer at `addr`.
-    pub fn send_hello(&mut self, now: Instant, addr: SocketAddr) {
+    pub(crate) fn send_hello(&mut self, now: Instant, addr: SocketAddr) {
         self.send_request(now, Target::Addr(addr));
     }
 

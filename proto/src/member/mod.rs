@@ -53,14 +53,13 @@ use self::view::View;
 use crate::id::Boot;
 use crate::time::Instant;
 
-pub use address::{ADDRESSES_MAX, Answered, Unreached};
-pub use codec::DecodeError;
+pub use address::{Answered, Unreached};
 pub use config::MemberConfig;
-pub use contact::{DEAD_MAX, SEEDS_MAX};
-pub use hello::{HELLO_BYTES_MAX, Hello, HelloKind, Seen};
+pub(crate) use hello::{Hello, HelloKind};
 pub use identity::{Acquaintance, Identity, MemberState};
-pub use machine::{MEMBERS_MAX, MemberError};
-pub use transmit::{MemberBody, MemberTransmit, Target};
+pub(crate) use machine::{MEMBERS_MAX, MemberError};
+pub use transmit::Target;
+pub(crate) use transmit::{MemberBody, MemberTransmit};
 pub use view::MemberEvent;
 
 type Swim = Foca<FocaIdentity, Codec, Xoshiro256PlusPlus, NoCustomBroadcast>;

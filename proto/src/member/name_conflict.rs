@@ -34,7 +34,13 @@ const DELAYED_REPLIES_MAX: usize = 64;
 
 impl Membership {
     /// Processes a hello received from `from` by multicast or unicast.
-    pub fn handle_hello(&mut self, now: Instant, hello: Hello, from: SocketAddr, multicast: bool) {
+    pub(crate) fn handle_hello(
+        &mut self,
+        now: Instant,
+        hello: Hello,
+        from: SocketAddr,
+        multicast: bool,
+    ) {
         if self.has_left() {
             return;
         }

@@ -33,7 +33,7 @@ const DEFUNCT_HELLOS: usize = 3;
 
 impl Membership {
     /// Switches to a new generation. Does nothing unless `boot` exceeds the current one.
-    pub fn set_boot(&mut self, now: Instant, boot: Boot) {
+    pub(crate) fn set_boot(&mut self, now: Instant, boot: Boot) {
         if self.left || boot <= self.identity().boot {
             return;
         }

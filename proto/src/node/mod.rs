@@ -98,7 +98,7 @@ use self::retirement::Retirements;
 use self::transmit::SendState;
 
 pub use self::keys::KeyRefusal;
-pub use self::retirement::{RetirementBug, RetirementConfig, RetirementView};
+pub use self::retirement::{RetirementBug, RetirementConfig};
 pub use self::transfers::{Hop, Route, Transfer};
 pub use crate::spread::Destination;
 

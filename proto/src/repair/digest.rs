@@ -18,7 +18,7 @@ const IN_FLIGHT_MAX: usize = 16;
 
 /// The schedule of digest requests, and the outstanding requests.
 #[derive(Debug, Default)]
-pub struct Digests {
+pub(crate) struct Digests {
     next_at: Instant,
     in_flight: BTreeMap<u64, (PeerId, Instant)>,
     next_nonce: u64,
@@ -27,7 +27,7 @@ pub struct Digests {
 impl Digests {
     /// Returns a digest request and its recipient, if one is due. `busy` is `true` if any head has
     /// advanced recently (for a node, within the last second), which shortens the interval.
-    pub fn due(
+    pub(crate) fn due(
         &mut self,
         now: Instant,
         busy: bool,
@@ -46,7 +46,12 @@ impl Digests {
     }
 
     /// Creates a digest request for `peer`, regardless of the schedule.
-    pub fn ask(&mut self, peer: PeerId, buckets: [u64; DIGEST_BUCKETS], now: Instant) -> Digest {
+    pub(crate) fn ask(
+        &mut self,
+        peer: PeerId,
+        buckets: [u64; DIGEST_BUCKETS],
+        now: Instant,
+    ) -> Digest {
         if self.in_flight.len() == IN_FLIGHT_MAX {
             self.in_flight.pop_first();
         }
@@ -57,19 +62,19 @@ impl Digests {
     }
 
     /// Schedules the next request earlier, because a head has advanced.
-    pub fn ask_soon(&mut self, now: Instant) {
+    pub(crate) fn ask_soon(&mut self, now: Instant) {
         self.next_at = self.next_at.min(now + DIGEST_BUSY);
     }
 
     /// Processes a response. Returns the round-trip time if the request is still tracked.
-    pub fn answered(&mut self, from: PeerId, nonce: u64, now: Instant) -> Option<Duration> {
+    pub(crate) fn answered(&mut self, from: PeerId, nonce: u64, now: Instant) -> Option<Duration> {
         let (peer, at) = self.in_flight.remove(&nonce)?;
         (peer == from).then(|| now.saturating_since(at))
     }
 
     /// Returns when the next request is due.
     #[must_use]
-    pub const fn poll_timeout(&self) -> Instant {
+    pub(crate) const fn poll_timeout(&self) -> Instant {
         self.next_at
     }
 }

@@ -21,7 +21,7 @@ struct Reports {
 
 /// The actions that result from one round of checking ended streams.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct EndingTurn {
+pub(crate) struct EndingTurn {
     /// The endings to report, by collector.
     pub reports: BTreeMap<PeerId, Vec<(Origin, Seq)>>,
     /// The streams that all members have completely, which can be forgotten.
@@ -30,7 +30,7 @@ pub struct EndingTurn {
 
 /// The ending reports collected by this peer, and the down members that may return.
 #[derive(Debug, Default)]
-pub struct EndingReports {
+pub(crate) struct EndingReports {
     reports: BTreeMap<Origin, Reports>,
     down_since: BTreeMap<PeerId, Instant>,
     next_at: Instant,
@@ -50,7 +50,7 @@ fn collector(origin: Origin, own: PeerId, live: &[PeerId]) -> PeerId {
 
 impl EndingReports {
     /// Records that a member was declared down and may return.
-    pub fn lost(&mut self, peer: PeerId, now: Instant) {
+    pub(crate) fn lost(&mut self, peer: PeerId, now: Instant) {
         if self.down_since.len() >= LOST_MEMBERS_MAX {
             let oldest = self.down_since.iter().map(|(&peer, &at)| (at, peer)).min();
             if let Some((_, oldest)) = oldest {
@@ -61,12 +61,12 @@ impl EndingReports {
     }
 
     /// Records that a down member has returned, left or restarted. Returns when it went down.
-    pub fn found(&mut self, peer: PeerId) -> Option<Instant> {
+    pub(crate) fn found(&mut self, peer: PeerId) -> Option<Instant> {
         self.down_since.remove(&peer)
     }
 
     /// Records a peer's report of a stream's final sequence number.
-    pub fn reported(&mut self, from: PeerId, origin: Origin, last_seq: Seq) {
+    pub(crate) fn reported(&mut self, from: PeerId, origin: Origin, last_seq: Seq) {
         let full = self.reports.len() >= ENDINGS_COLLECTED_MAX;
         if full && !self.reports.contains_key(&origin) {
             return;
@@ -81,7 +81,7 @@ impl EndingReports {
     }
 
     /// Runs a round of checking, if one is due. `ended` returns the locally ended streams.
-    pub fn turn(
+    pub(crate) fn turn(
         &mut self,
         now: Instant,
         own: PeerId,
@@ -131,7 +131,7 @@ impl EndingReports {
     }
 
     /// Checks the internal invariants, and panics if one is violated.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         assert!(
             self.reports.len() <= ENDINGS_COLLECTED_MAX
                 && self.down_since.len() <= LOST_MEMBERS_MAX

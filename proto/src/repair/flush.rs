@@ -18,7 +18,7 @@ const _: () = assert!(SHARDS.is_multiple_of(FLUSH_PARTS));
 
 /// One part of a flush.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FlushPart {
+pub(crate) struct FlushPart {
     /// The unrecoverable range.
     pub range: StreamRange,
     /// The shards to invalidate in this part.

@@ -29,10 +29,10 @@ use crate::stream::{OriginState, Streams};
 use crate::time::{Instant, Times};
 use crate::wire::section::{Pull, Pulled, StreamRange, Summary};
 
-pub use self::digest::Digests;
-pub use self::endings::EndingReports;
-pub use self::flush::FlushPart;
-pub use self::suppression::{Serve, Suppression};
+pub(crate) use self::digest::Digests;
+pub(crate) use self::endings::EndingReports;
+pub(crate) use self::flush::FlushPart;
+pub(crate) use self::suppression::{Serve, Suppression};
 
 use self::flush::Flushes;
 use self::losses::Losses;
@@ -165,7 +165,7 @@ pub struct Request {
 
 /// The state of gap repair, and the round-trip times measured during it.
 #[derive(Debug, Default)]
-pub struct Repair {
+pub(crate) struct Repair {
     /// Anti-entropy comparisons of heads with random peers.
     pub digests: Digests,
     /// Garbage collection of ended streams.
@@ -186,7 +186,13 @@ impl Repair {
     ///
     /// `percent` is a random number below 100. It extends the delay by up to half, so that peers
     /// that lost the same packet do not pull at the same time.
-    pub fn want(&mut self, origin: Origin, from: Option<PeerId>, now: Instant, percent: usize) {
+    pub(crate) fn want(
+        &mut self,
+        origin: Origin,
+        from: Option<PeerId>,
+        now: Instant,
+        percent: usize,
+    ) {
         let window = from.map_or(REORDER_MIN, |peer| self.reorder_window(peer));
         let wait = window + window / 200 * u32::try_from(percent.min(99)).unwrap_or(0);
         if self.gaps.get(&origin).is_none_or(|gap| gap.is_filled) {
@@ -196,7 +202,7 @@ impl Repair {
     }
 
     /// Records that a stream has no gaps left, and resets its backoff.
-    pub fn gap_closed(&mut self, origin: Origin, now: Instant) {
+    pub(crate) fn gap_closed(&mut self, origin: Origin, now: Instant) {
         if let Some(gap) = self.gaps.get_mut(&origin).filter(|gap| !gap.is_filled) {
             gap.is_filled = true;
             // Gaps that closed without a pull were only reordering.
@@ -225,28 +231,28 @@ impl Repair {
 
     /// Returns the smoothed round-trip time to a peer, or zero before the first sample.
     #[must_use]
-    pub fn round_trip(&self, peer: PeerId) -> Duration {
+    pub(crate) fn round_trip(&self, peer: PeerId) -> Duration {
         self.round_trips.get(&peer).copied().unwrap_or_default()
     }
 
     /// Sets the least time to wait for the response to a pull.
-    pub const fn set_pull_timeout_min(&mut self, timeout: Duration) {
+    pub(crate) const fn set_pull_timeout_min(&mut self, timeout: Duration) {
         self.pull_timeout_min = timeout;
     }
 
     /// Records a round-trip time sample.
-    pub fn measured(&mut self, peer: PeerId, sample: Duration) {
+    pub(crate) fn measured(&mut self, peer: PeerId, sample: Duration) {
         let smoothed = self.round_trips.entry(peer).or_insert(sample);
         *smoothed = (*smoothed * 7 + sample) / 8;
     }
 
     /// Discards the state kept for a departed peer.
-    pub fn forget_peer(&mut self, peer: PeerId) {
+    pub(crate) fn forget_peer(&mut self, peer: PeerId) {
         self.round_trips.remove(&peer);
     }
 
     /// Discards the state kept for a stream.
-    pub fn forget_stream(&mut self, origin: Origin) {
+    pub(crate) fn forget_stream(&mut self, origin: Origin) {
         self.gaps.remove(&origin);
     }
 
@@ -257,24 +263,24 @@ impl Repair {
 
     /// Returns the number of streams under repair.
     #[must_use]
-    pub fn open(&self) -> usize {
+    pub(crate) fn open(&self) -> usize {
         self.gaps.len() + self.losses.origins().filter(|it| !self.gaps.contains_key(it)).count()
     }
 
     /// Returns the number of pulls sent.
     #[must_use]
-    pub const fn pulls(&self) -> u64 {
+    pub(crate) const fn pulls(&self) -> u64 {
         self.pulls
     }
 
     /// Returns a histogram of the time taken to recover missing records.
     #[must_use]
-    pub const fn times(&self) -> Times {
+    pub(crate) const fn times(&self) -> Times {
         self.times
     }
 
     /// Returns the next pull that is due. `live` lists the candidate peers in ascending order.
-    pub fn next_request(
+    pub(crate) fn next_request(
         &mut self,
         now: Instant,
         streams: &Streams,
@@ -329,7 +335,7 @@ impl Repair {
     }
 
     /// Stores a peer's summary of the first evicted range in its response.
-    pub fn told(&mut self, from: PeerId, summary: Summary) {
+    pub(crate) fn told(&mut self, from: PeerId, summary: Summary) {
         let gap = self.gaps.get_mut(&summary.range.origin);
         let is_match = |gap: &&mut GapRepair| {
             gap.in_flight.is_some_and(|(nonce, to, _)| nonce == summary.nonce && to == from)
@@ -341,7 +347,7 @@ impl Repair {
 
     /// Processes the end of a pull response. If a range is now known to be unrecoverable, starts a
     /// flush, whose parts come from [`Repair::next_flush`].
-    pub fn answered(
+    pub(crate) fn answered(
         &mut self,
         from: PeerId,
         response: &Pulled,
@@ -408,20 +414,20 @@ impl Repair {
     }
 
     /// Returns the next flush part that is due. After the last part, the caller abandons the range.
-    pub fn next_flush(&mut self, now: Instant, rng: &mut Rng) -> Option<FlushPart> {
+    pub(crate) fn next_flush(&mut self, now: Instant, rng: &mut Rng) -> Option<FlushPart> {
         self.flushes.next(now, rng)
     }
 
     /// Returns when the next pull is due.
     #[must_use]
-    pub fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let gaps = self.gaps.iter().filter(|(origin, _)| !self.flushes.is_active(**origin));
         let pull = gaps.map(|(_, gap)| gap.due).min();
         [pull, self.flushes.poll_timeout(), self.losses.poll_timeout()].into_iter().flatten().min()
     }
 
     /// Checks the internal invariants, and panics if one is violated.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let nonces: BTreeSet<u64> =
             self.gaps.values().filter_map(|gap| gap.in_flight.map(|(nonce, ..)| nonce)).collect();
         let in_flight = self.gaps.values().filter(|gap| gap.in_flight.is_some()).count();

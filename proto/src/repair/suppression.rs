@@ -22,7 +22,7 @@ const _: () = assert!(MULTICAST_HOLDOFF.as_millis() < crate::limits::PULL_TIMEOU
 
 /// How to retransmit a requested batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Serve {
+pub(crate) enum Serve {
     /// Send it to the requester only.
     Alone,
     /// Send it to the multicast group.
@@ -40,13 +40,13 @@ struct RecentPulls {
 
 /// Tracks recently requested batches.
 #[derive(Debug, Default)]
-pub struct Suppression {
+pub(crate) struct Suppression {
     recent: BTreeMap<(Origin, Seq), RecentPulls>,
 }
 
 impl Suppression {
     /// Decides how to serve the batch at `first` to a requester that receives multicast.
-    pub fn serve(&mut self, origin: Origin, first: Seq, now: Instant) -> Serve {
+    pub(crate) fn serve(&mut self, origin: Origin, first: Seq, now: Instant) -> Serve {
         if self.recent.len() >= SUPPRESSION_BATCHES_MAX {
             self.recent
                 .retain(|_, recent| now < recent.since + CORRELATION_WINDOW + MULTICAST_HOLDOFF);
@@ -71,7 +71,7 @@ impl Suppression {
     }
 
     /// Checks the internal invariants, and panics if one is violated.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         assert!(self.recent.len() <= SUPPRESSION_BATCHES_MAX, "too many tracked batches");
     }
 }

@@ -100,7 +100,7 @@ impl Acks {
     }
 
     /// Removes and returns the requests recorded by [`asked`](Self::asked).
-    pub fn take_asked(&mut self) -> Vec<(SocketAddr, Origin)> {
+    pub(crate) fn take_asked(&mut self) -> Vec<(SocketAddr, Origin)> {
         std::mem::take(&mut self.requests)
     }
 

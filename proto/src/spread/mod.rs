@@ -36,9 +36,10 @@ use crate::wire::section::{
 
 pub use self::acks::Acks;
 use self::beacons::Beacons;
-pub use self::mtu::{MtuProbe, PathFault};
+pub(crate) use self::mtu::MtuProbe;
+pub use self::mtu::PathFault;
 use self::mtu::{PathIndex, PathMtu};
-pub use self::send_window::SendWindow;
+pub(crate) use self::send_window::SendWindow;
 use self::tree::{ROOT_INTERVAL, RelayTree};
 
 /// The packets that a batch of replicated writes may fill. Only a few values fit in one, and every
@@ -73,7 +74,7 @@ impl Destination {
 
 /// A batch to send.
 #[derive(Clone, Debug)]
-pub struct Job {
+pub(crate) struct Job {
     /// The stream's origin.
     pub origin: Origin,
     /// The batch.
@@ -107,13 +108,13 @@ impl Job {
 
     /// Returns the largest archive that fits in one packet, in bytes.
     #[must_use]
-    pub const fn archive_bytes_max(&self) -> usize {
+    pub(crate) const fn archive_bytes_max(&self) -> usize {
         self.packet_bytes - PACKET_OVERHEAD_MAX
     }
 
     /// Returns `true` if the batch needs more than one packet.
     #[must_use]
-    pub fn is_large(&self) -> bool {
+    pub(crate) fn is_large(&self) -> bool {
         self.batch.wire.len() > self.archive_bytes_max()
     }
 }
@@ -162,7 +163,7 @@ fn unicast_groups<'a>(receivers: impl Iterator<Item = &'a Receiver> + Clone) -> 
 
 /// The state machine that batches, sends and relays records.
 #[derive(Debug)]
-pub struct Spread {
+pub(crate) struct Spread {
     builder: BatchBuilder,
     /// Flow control for this peer's stream.
     pub window: SendWindow,
@@ -185,7 +186,7 @@ pub struct Spread {
 impl Spread {
     /// Creates a state machine whose packets never exceed `packet_bytes_max`.
     #[must_use]
-    pub fn new(log_bytes: usize, packet_bytes_max: usize) -> Self {
+    pub(crate) fn new(log_bytes: usize, packet_bytes_max: usize) -> Self {
         Self {
             builder: BatchBuilder::default(),
             window: SendWindow::new(log_bytes),
@@ -206,7 +207,7 @@ impl Spread {
     }
 
     /// Adds a live member as a receiver, or updates its address.
-    pub fn add(&mut self, peer: PeerId, addr: SocketAddr, now: Instant, rng: &mut Rng) {
+    pub(crate) fn add(&mut self, peer: PeerId, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         // Pick a random slot, so that peers that start together do not all probe the same peer at
         // once.
         let slot = u32::try_from(rng.below(self.receivers.len() + 1)).unwrap_or(u32::MAX);
@@ -236,7 +237,7 @@ impl Spread {
     }
 
     /// Removes a receiver.
-    pub fn remove(&mut self, peer: PeerId) {
+    pub(crate) fn remove(&mut self, peer: PeerId) {
         if let Some(old) = self.receivers.remove(&peer) {
             self.paths.remove(peer, &old.mtu);
         }
@@ -259,18 +260,18 @@ impl Spread {
 
     /// Returns the address of a live member.
     #[must_use]
-    pub fn addr_of(&self, peer: PeerId) -> Option<SocketAddr> {
+    pub(crate) fn addr_of(&self, peer: PeerId) -> Option<SocketAddr> {
         self.receivers.get(&peer).map(|receiver| receiver.addr)
     }
 
     /// Returns the live members, ordered by peer ID.
     #[must_use]
-    pub fn members(&self) -> &[PeerId] {
+    pub(crate) fn members(&self) -> &[PeerId] {
         &self.members
     }
 
     /// Records that this peer's multicast packets reach `peer`. The report expires at `until`.
-    pub fn hears_multicast(&mut self, peer: PeerId, until: Instant) {
+    pub(crate) fn hears_multicast(&mut self, peer: PeerId, until: Instant) {
         if let Some(receiver) = self.receivers.get_mut(&peer) {
             receiver.multicast_until = until;
         }
@@ -296,26 +297,26 @@ impl Spread {
 
     /// Returns the number of receivers that are reachable by multicast at `now`.
     #[must_use]
-    pub fn multicast_receivers(&self, now: Instant) -> usize {
+    pub(crate) fn multicast_receivers(&self, now: Instant) -> usize {
         self.receivers.values().filter(|r| r.is_in_group(now)).count()
     }
 
     /// Returns the packet size in bytes that all paths carry, excluding small-MTU paths.
     #[must_use]
-    pub fn packet_bytes(&self) -> usize {
+    pub(crate) fn packet_bytes(&self) -> usize {
         let known = self.paths.min_normal_bytes().filter(|_| self.probes_periodically());
         known.unwrap_or(PACKET_BYTES_SAFE)
     }
 
     /// Returns the packet size in bytes that all paths carry.
     #[must_use]
-    pub fn packet_bytes_least(&self) -> usize {
+    pub(crate) fn packet_bytes_least(&self) -> usize {
         self.packet_bytes().min(self.paths.min_bytes().unwrap_or(PACKET_BYTES_SAFE))
     }
 
     /// Returns the packet size in bytes that the path to a peer carries.
     #[must_use]
-    pub fn packet_bytes_to(&self, peer: PeerId) -> usize {
+    pub(crate) fn packet_bytes_to(&self, peer: PeerId) -> usize {
         self.receivers.get(&peer).map_or(PACKET_BYTES_SAFE, |receiver| receiver.mtu.bytes())
     }
 
@@ -326,7 +327,7 @@ impl Spread {
     /// Adds all of the records to the current batch, or none. Several records form an atomic group.
     ///
     /// Returns `false` if they do not fit. Call [`Spread::close_batch`] and try again.
-    pub fn push(&mut self, records: &[Record<'_>]) -> bool {
+    pub(crate) fn push(&mut self, records: &[Record<'_>]) -> bool {
         let scale = match records.first() {
             Some(Record { kind: RecordKind::Value, .. }) => VALUE_BATCH_PACKETS,
             // Texts may exceed a packet before compression, by the last compression ratio.
@@ -352,12 +353,16 @@ impl Spread {
 
     /// Returns `true` if the current batch contains records.
     #[must_use]
-    pub const fn is_gathering(&self) -> bool {
+    pub(crate) const fn is_gathering(&self) -> bool {
         !self.builder.is_empty()
     }
 
     /// Closes the current batch, numbering its records from `first`.
-    pub fn close_batch(&mut self, first: Seq, base: crate::clock::hlc::Hlc) -> Option<Batch> {
+    pub(crate) fn close_batch(
+        &mut self,
+        first: Seq,
+        base: crate::clock::hlc::Hlc,
+    ) -> Option<Batch> {
         if self.builder.is_empty() {
             return None;
         }
@@ -369,7 +374,7 @@ impl Spread {
     }
 
     /// Queues a local batch for all receivers.
-    pub fn carry(&mut self, origin: Origin, batch: &Batch, now: Instant, rng: &mut Rng) {
+    pub(crate) fn carry(&mut self, origin: Origin, batch: &Batch, now: Instant, rng: &mut Rng) {
         self.window.issue(batch.last(), batch.wire.len(), now);
         self.beacons.on_batch(now);
         if !self.window.has_room_for(Priority::Normal) {
@@ -411,7 +416,7 @@ impl Spread {
     }
 
     /// Queues a newly received batch for relay to the members in its interval.
-    pub fn relay(
+    pub(crate) fn relay(
         &mut self,
         origin: Origin,
         batch: &Batch,
@@ -437,25 +442,25 @@ impl Spread {
     }
 
     /// Returns the next batch to send. Local batches precede relayed ones.
-    pub fn next_job(&mut self) -> Option<Job> {
+    pub(crate) fn next_job(&mut self) -> Option<Job> {
         self.jobs.pop_front().or_else(|| self.relays.pop_front())
     }
 
     /// Returns `true` if any batch is waiting to be sent.
     #[must_use]
-    pub fn has_jobs(&self) -> bool {
+    pub(crate) fn has_jobs(&self) -> bool {
         !self.jobs.is_empty() || !self.relays.is_empty()
     }
 
     /// Returns the number of relays dropped because the queue was full.
     #[must_use]
-    pub const fn relays_dropped(&self) -> u64 {
+    pub(crate) const fn relays_dropped(&self) -> u64 {
         self.relays_dropped
     }
 
     /// Returns up to [`DIRECT_RECEIVERS_MAX`] receivers that are due a beacon (a repeat of this
     /// peer's head).
-    pub fn due_beacon(&mut self, now: Instant, rng: &mut Rng) -> Vec<SocketAddr> {
+    pub(crate) fn due_beacon(&mut self, now: Instant, rng: &mut Rng) -> Vec<SocketAddr> {
         if !self.beacons.take_due(now) {
             return Vec::new();
         }
@@ -467,18 +472,18 @@ impl Spread {
     }
 
     /// Restarts the beacon schedule, for example after joining or before leaving.
-    pub const fn restart_beacon(&mut self, now: Instant) {
+    pub(crate) const fn restart_beacon(&mut self, now: Instant) {
         self.beacons.restart_requests(now);
     }
 
     /// Schedules an immediate beacon, and later repeats, to receivers that have not acknowledged
     /// the head.
-    pub fn beacon_now(&mut self, now: Instant) {
+    pub(crate) fn beacon_now(&mut self, now: Instant) {
         self.beacons.request_now(now);
     }
 
     /// Restarts the beacon schedule if it has finished.
-    pub const fn keep_beacon(&mut self, now: Instant) {
+    pub(crate) const fn keep_beacon(&mut self, now: Instant) {
         self.beacons.keep_requesting(now);
     }
 
@@ -492,7 +497,7 @@ impl Spread {
 
     /// Returns `true` if the receiver has recently confirmed multicast reception.
     #[must_use]
-    pub fn is_in_group(&self, peer: PeerId, now: Instant) -> bool {
+    pub(crate) fn is_in_group(&self, peer: PeerId, now: Instant) -> bool {
         self.receivers.get(&peer).is_some_and(|receiver| receiver.is_in_group(now))
     }
 
@@ -510,7 +515,7 @@ impl Spread {
     }
 
     /// Returns the next path MTU probe that is due.
-    pub fn due_probe(&mut self, now: Instant) -> Option<MtuProbe> {
+    pub(crate) fn due_probe(&mut self, now: Instant) -> Option<MtuProbe> {
         let periodic = self.probes_periodically();
         while let Some(peer) = self.paths.due(now) {
             let sizes = self.with_path(peer, |path| path.due(now, periodic))?;
@@ -523,12 +528,12 @@ impl Spread {
     }
 
     /// Records that a probe of `bytes` reached `peer`.
-    pub fn probed(&mut self, peer: PeerId, bytes: usize, now: Instant) {
+    pub(crate) fn probed(&mut self, peer: PeerId, bytes: usize, now: Instant) {
         self.with_path(peer, |path| path.on_probe_acked(bytes, now));
     }
 
     /// Records a peer's report of whether its batches can reach this peer.
-    pub fn told_of_path(&mut self, peer: PeerId, is_inbound_blocked: bool) {
+    pub(crate) fn told_of_path(&mut self, peer: PeerId, is_inbound_blocked: bool) {
         if let Some(receiver) = self.receivers.get_mut(&peer) {
             receiver.is_inbound_blocked = is_inbound_blocked;
         }
@@ -549,7 +554,7 @@ impl Spread {
     }
 
     /// Returns the paths that cannot carry normal-size packets.
-    pub fn path_faults(&self) -> impl Iterator<Item = (PeerId, PathFault)> {
+    pub(crate) fn path_faults(&self) -> impl Iterator<Item = (PeerId, PathFault)> {
         self.receivers.iter().flat_map(|(&peer, receiver)| {
             let to = receiver.mtu.fault();
             let from = receiver.is_inbound_blocked.then_some(PathFault::BlockedFrom);
@@ -558,12 +563,12 @@ impl Spread {
     }
 
     /// Marks a path for probing, because the records that `peer` pulls may have exceeded its MTU.
-    pub fn doubt_path(&mut self, peer: PeerId, now: Instant) {
+    pub(crate) fn doubt_path(&mut self, peer: PeerId, now: Instant) {
         self.with_path(peer, |path| path.on_suspected_loss(now));
     }
 
     /// Records that the operating system rejected a packet of `bytes` to `to` as too large.
-    pub fn refused(&mut self, to: SocketAddr, bytes: usize, now: Instant) {
+    pub(crate) fn refused(&mut self, to: SocketAddr, bytes: usize, now: Instant) {
         let matching = self.receivers.iter().filter(|(_, receiver)| receiver.addr == to);
         for peer in matching.map(|(&peer, _)| peer).collect::<Vec<_>>() {
             self.with_path(peer, |path| path.on_too_large(bytes, now));
@@ -572,13 +577,13 @@ impl Spread {
 
     /// Returns the next deadline, excluding that of [`Acks`].
     #[must_use]
-    pub fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let beacon = self.beacons.poll_timeout();
         [beacon, self.paths.next_probe(), self.window.next_check()].into_iter().flatten().min()
     }
 
     /// Checks the internal invariants, and panics if one is violated.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         self.window.check_invariants();
         self.acks.check_invariants();
         assert!(self.relays.len() <= RELAY_QUEUE_MAX, "too many relays");

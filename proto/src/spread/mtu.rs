@@ -32,7 +32,7 @@ const _: () = assert!(FULL_SIZE_TRIES < MTU_PROBE_TRIES);
 
 /// A probe to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MtuProbe {
+pub(crate) struct MtuProbe {
     /// The recipient.
     pub peer: PeerId,
     /// The recipient's address.

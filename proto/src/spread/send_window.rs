@@ -77,7 +77,7 @@ const REMOVED_ADVANCED_MAX: usize = 64;
 
 /// The send window of this peer's stream.
 #[derive(Debug)]
-pub struct SendWindow {
+pub(crate) struct SendWindow {
     receivers: BTreeMap<PeerId, ReceiverProgress>,
     totals: Totals,
     /// The last sequence number of each batch and the stream's size up to it, in ascending order.
@@ -103,7 +103,7 @@ pub struct SendWindow {
 impl SendWindow {
     /// Creates a window that never exceeds half of `log_bytes`.
     #[must_use]
-    pub fn new(log_bytes: usize) -> Self {
+    pub(crate) fn new(log_bytes: usize) -> Self {
         let limit_bytes = (log_bytes / 2).min(WINDOW_BYTES_MAX) as u64;
         Self {
             receivers: BTreeMap::new(),
@@ -124,7 +124,7 @@ impl SendWindow {
     }
 
     /// Adds a receiver. The window does not wait for it to acknowledge earlier records.
-    pub fn add(&mut self, peer: PeerId, now: Instant) {
+    pub(crate) fn add(&mut self, peer: PeerId, now: Instant) {
         self.receivers.entry(peer).or_insert_with(|| {
             let receiver = ReceiverProgress {
                 confirmed: Seq(0),
@@ -141,7 +141,7 @@ impl SendWindow {
     }
 
     /// Removes a receiver.
-    pub fn remove(&mut self, peer: PeerId) {
+    pub(crate) fn remove(&mut self, peer: PeerId) {
         if let Some(receiver) = self.receivers.remove(&peer) {
             self.totals.remove(peer, &receiver);
         }
@@ -154,7 +154,7 @@ impl SendWindow {
     }
 
     /// Resets the window when this peer starts a new stream.
-    pub fn restart(&mut self, now: Instant) {
+    pub(crate) fn restart(&mut self, now: Instant) {
         let peers: Vec<PeerId> = self.receivers.keys().copied().collect();
         self.receivers.clear();
         self.totals = Totals::default();
@@ -167,7 +167,7 @@ impl SendWindow {
     }
 
     /// Records a sent batch of `bytes` that ends at `last`.
-    pub fn issue(&mut self, last: Seq, bytes: usize, now: Instant) {
+    pub(crate) fn issue(&mut self, last: Seq, bytes: usize, now: Instant) {
         let idle = self.outstanding() == 0;
         for (&peer, receiver) in &mut self.receivers {
             // A receiver that is already behind does not get its timer reset.
@@ -190,7 +190,7 @@ impl SendWindow {
 
     /// Processes an acknowledgement. An `adopted` one advances the window, but does not count as
     /// confirmation that the records were applied.
-    pub fn ack(&mut self, peer: PeerId, ack: &Ack, now: Instant) {
+    pub(crate) fn ack(&mut self, peer: PeerId, ack: &Ack, now: Instant) {
         let applied = ack.applied.min(self.head);
         let up_to = self.offsets.partition_point(|&(last, _)| last <= applied);
         let bytes = up_to.checked_sub(1).and_then(|at| self.offsets.get(at)).map(|&(_, b)| b);
@@ -232,7 +232,7 @@ impl SendWindow {
     }
 
     /// Halves the window after a receiver reports loss, at most once per window.
-    pub fn shrink(&mut self, gap_start: Seq) {
+    pub(crate) fn shrink(&mut self, gap_start: Seq) {
         if gap_start > self.shrunk_at {
             self.window_bytes = (self.window_bytes / 2).max(WINDOW_BYTES_MIN as u64);
             self.threshold_bytes = self.window_bytes;
@@ -241,7 +241,7 @@ impl SendWindow {
     }
 
     /// Marks stalled receivers as lagging. Returns `true` if there were any.
-    pub fn leave_behind(&mut self, now: Instant) -> bool {
+    pub(crate) fn leave_behind(&mut self, now: Instant) -> bool {
         let mut any = false;
         while let Some(&(since, peer)) = self.totals.waiting.first()
             && now.saturating_since(since) > LAGGING_AFTER
@@ -259,7 +259,7 @@ impl SendWindow {
 
     /// Returns when the next receiver becomes lagging, unless it makes progress.
     #[must_use]
-    pub fn next_check(&self) -> Option<Instant> {
+    pub(crate) fn next_check(&self) -> Option<Instant> {
         let &(oldest, _) = self.totals.waiting.first()?;
         // The comparison in `leave_behind` is strict, so wake one nanosecond after the limit.
         Some(oldest + LAGGING_AFTER + std::time::Duration::from_nanos(1))
@@ -274,25 +274,25 @@ impl SendWindow {
 
     /// Returns the bytes not acknowledged by the slowest receiver that is not lagging.
     #[must_use]
-    pub const fn outstanding(&self) -> u64 {
+    pub(crate) const fn outstanding(&self) -> u64 {
         self.issued_bytes - self.slowest_bytes
     }
 
     /// Returns the current window size, in bytes.
     #[must_use]
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.totals.buffer_bytes.first().unwrap_or(u64::MAX).min(self.window_bytes)
     }
 
     /// Returns the number of bytes that may still be sent.
     #[must_use]
-    pub fn room(&self) -> u64 {
+    pub(crate) fn room(&self) -> u64 {
         self.size().saturating_sub(self.outstanding())
     }
 
     /// Returns `true` if records of this priority may be sent.
     #[must_use]
-    pub fn has_room_for(&self, priority: Priority) -> bool {
+    pub(crate) fn has_room_for(&self, priority: Priority) -> bool {
         let size = self.size();
         let headroom =
             if priority == Priority::High { size / HIGH_PRIORITY_HEADROOM_DIVISOR } else { 0 };
@@ -300,7 +300,7 @@ impl SendWindow {
     }
 
     /// Returns the position that each receiver has acknowledged.
-    pub fn confirmations(&self) -> impl Iterator<Item = (PeerId, Seq)> + '_ {
+    pub(crate) fn confirmations(&self) -> impl Iterator<Item = (PeerId, Seq)> + '_ {
         self.receivers.iter().map(|(&peer, receiver)| {
             if self.marks_confirmed {
                 return (peer, receiver.acked);
@@ -311,13 +311,13 @@ impl SendWindow {
 
     /// Returns the receivers whose acknowledgements advanced since the last call, each with its
     /// previous and current position.
-    pub fn take_risen(&mut self) -> Vec<(PeerId, Seq, Seq)> {
+    pub(crate) fn take_risen(&mut self) -> Vec<(PeerId, Seq, Seq)> {
         let advanced = std::mem::take(&mut self.advanced).into_iter();
         advanced.map(|(peer, (before, upto))| (peer, before, upto)).collect()
     }
 
     /// Returns the receivers that have not acknowledged the head.
-    pub fn behind(&self) -> impl Iterator<Item = PeerId> + '_ {
+    pub(crate) fn behind(&self) -> impl Iterator<Item = PeerId> + '_ {
         self.receivers.iter().filter(|(_, r)| r.confirmed < self.head).map(|(&peer, _)| peer)
     }
 
@@ -328,24 +328,24 @@ impl SendWindow {
 
     /// Returns `true` if any receiver has acknowledged the head, or nothing was issued.
     #[must_use]
-    pub const fn head_confirmed(&self) -> bool {
+    pub(crate) const fn head_confirmed(&self) -> bool {
         self.confirmed.0 >= self.head.0
     }
 
     /// Returns the head if no receiver has acknowledged it.
     #[must_use]
-    pub fn unconfirmed(&self) -> Option<Seq> {
+    pub(crate) fn unconfirmed(&self) -> Option<Seq> {
         (!self.head_confirmed()).then_some(self.head)
     }
 
     /// Returns the number of lagging receivers.
     #[must_use]
-    pub fn lagging(&self) -> usize {
+    pub(crate) fn lagging(&self) -> usize {
         self.receivers.values().filter(|r| r.lagging).count()
     }
 
     /// Checks the internal invariants, and panics if one is violated.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         assert!(
             self.slowest_bytes <= self.issued_bytes,
             "acknowledged more bytes than were issued"

@@ -57,7 +57,7 @@ impl Streams {
     ///
     /// A newer stream of the same peer takes precedence over `state_of`, and a graceful leave is
     /// remembered after the membership has forgotten it.
-    pub fn review(&mut self, now: Instant, state_of: impl Fn(Origin) -> OriginState) {
+    pub(crate) fn review(&mut self, now: Instant, state_of: impl Fn(Origin) -> OriginState) {
         let own = self.own;
         let mut newer: Option<PeerId> = None;
         for (&origin, stream) in self.streams.iter_mut().rev() {
@@ -105,12 +105,12 @@ impl Streams {
 
     /// Returns the state of a stream's origin at the last review, or `None` if it is not tracked.
     #[must_use]
-    pub fn origin_state(&self, origin: Origin) -> Option<OriginState> {
+    pub(crate) fn origin_state(&self, origin: Origin) -> Option<OriginState> {
         self.streams.get(&origin).map(|stream| stream.state)
     }
 
     /// Returns the ended streams and their final sequence numbers.
-    pub fn ended(&self, now: Instant) -> impl Iterator<Item = (Origin, Seq)> {
+    pub(crate) fn ended(&self, now: Instant) -> impl Iterator<Item = (Origin, Seq)> {
         self.streams
             .iter()
             .filter(move |(_, stream)| stream.head > 0 && stream.has_ended(now))
@@ -121,25 +121,25 @@ impl Streams {
 
     /// Returns a stream's final sequence number, if it has ended.
     #[must_use]
-    pub fn ending_of(&self, origin: Origin, now: Instant) -> Option<Seq> {
+    pub(crate) fn ending_of(&self, origin: Origin, now: Instant) -> Option<Seq> {
         self.streams.get(&origin).filter(|s| s.has_ended(now)).map(|s| Seq(s.head))
     }
 
     /// Returns the final sequence number of a forgotten stream.
     #[must_use]
-    pub fn forgotten(&self, origin: Origin) -> Option<Seq> {
+    pub(crate) fn forgotten(&self, origin: Origin) -> Option<Seq> {
         self.forgotten.get(&origin).map(|marker| marker.last)
     }
 
     /// Returns all forgotten streams, with their final sequence numbers and the times at which they
     /// were forgotten.
-    pub fn all_forgotten(&self) -> impl Iterator<Item = (Origin, Seq, Instant)> {
+    pub(crate) fn all_forgotten(&self) -> impl Iterator<Item = (Origin, Seq, Instant)> {
         let markers = self.markers().filter(|(_, marker)| marker.last.0 > 0);
         markers.map(|(origin, marker)| (origin, marker.last, marker.at))
     }
 
     /// Forgets a stream's positions. Its batches stay in the log until they are evicted.
-    pub fn forget(&mut self, origin: Origin, now: Instant) {
+    pub(crate) fn forget(&mut self, origin: Origin, now: Instant) {
         if let Some(stream) = self.untrack(origin) {
             self.insert_marker(origin, Marker::new(Seq(stream.head), now, MarkerBasis::Agreement));
         }
@@ -153,7 +153,7 @@ impl Streams {
     }
 
     /// Resumes tracking a forgotten stream from its ending, because its origin has returned.
-    pub fn reopen(&mut self, origin: Origin, now: Instant) {
+    pub(crate) fn reopen(&mut self, origin: Origin, now: Instant) {
         if self.forgotten.contains_key(&origin) {
             // Fails only at the stream limit, as for any other stream.
             let _ = self.track(origin, 0, now);
@@ -180,7 +180,7 @@ impl Streams {
 
     /// Removes and returns the missing ranges of streams evicted at the stream limit. The caller
     /// must flush everything for them.
-    pub fn take_lost(&mut self) -> Vec<StreamRange> {
+    pub(crate) fn take_lost(&mut self) -> Vec<StreamRange> {
         std::mem::take(&mut self.lost)
     }
 }

@@ -19,7 +19,7 @@ use crate::wire::seal::BodyBuffer;
 
 /// Configuration of the log and its summaries.
 #[derive(Clone, Debug)]
-pub struct LogConfig {
+pub(crate) struct LogConfig {
     /// Maximum total size of the batches, in bytes.
     pub bytes_max: usize,
     /// How long a batch is kept.
@@ -33,7 +33,7 @@ pub struct LogConfig {
 impl LogConfig {
     /// Returns the default limits.
     #[must_use]
-    pub const fn new(hasher: KeyHasher) -> Self {
+    pub(crate) const fn new(hasher: KeyHasher) -> Self {
         Self {
             bytes_max: LOG_BYTES_DEFAULT,
             age_max: LOG_AGE_DEFAULT,

@@ -28,11 +28,12 @@ use crate::wire::seal::BodyBuffer;
 use crate::wire::section::{Head, StreamRange};
 
 use self::log::Log;
-pub use self::markers::{Marker, MarkerBasis};
+pub(crate) use self::markers::Marker;
+pub use self::markers::MarkerBasis;
 pub use self::positions::Marks;
 
 pub use self::lifecycle::OriginState;
-pub use self::log::LogConfig;
+pub(crate) use self::log::LogConfig;
 
 /// Maximum length of a stream that a joining peer pulls from the start, if all its records are
 /// still available. A longer stream is adopted at its head, and the caches are flushed.
@@ -140,7 +141,7 @@ impl Advanced {
 
 /// The state of every stream that this peer tracks.
 #[derive(Debug)]
-pub struct Streams {
+pub(crate) struct Streams {
     own: Origin,
     streams: BTreeMap<Origin, Stream>,
     /// The number of streams ever tracked. Unlike the current count, this reveals new streams even
@@ -167,7 +168,7 @@ pub struct Streams {
 
 /// Returns the digest bucket of an origin (W-19).
 #[must_use]
-pub fn bucket_of(origin: Origin) -> usize {
+pub(crate) fn bucket_of(origin: Origin) -> usize {
     let mixed = mix(origin.peer.0 ^ origin.boot.0.rotate_left(32));
     usize::try_from(mixed % DIGEST_BUCKETS as u64).expect("invariant: below DIGEST_BUCKETS")
 }
@@ -181,7 +182,7 @@ fn stream_fingerprint(origin: Origin, head: u64) -> u64 {
 impl Streams {
     /// Creates the state of a peer that has not issued or received any records.
     #[must_use]
-    pub fn new(own: Origin, log: LogConfig) -> Self {
+    pub(crate) fn new(own: Origin, log: LogConfig) -> Self {
         let mut streams = BTreeMap::new();
         streams.insert(own, Stream::default());
         Self {
@@ -209,13 +210,13 @@ impl Streams {
 
     /// Returns this peer's origin.
     #[must_use]
-    pub const fn own(&self) -> Origin {
+    pub(crate) const fn own(&self) -> Origin {
         self.own
     }
 
     /// Starts a new local stream after a change of identity. The old stream stays, and is served
     /// like a remote one.
-    pub fn rename_own(&mut self, own: Origin) {
+    pub(crate) fn rename_own(&mut self, own: Origin) {
         self.own = own;
         self.streams.entry(own).or_default();
         self.tracked_total += 1;
@@ -224,12 +225,12 @@ impl Streams {
 
     /// Returns `true` once this peer has adopted the heads of a mesh.
     #[must_use]
-    pub const fn joined(&self) -> bool {
+    pub(crate) const fn joined(&self) -> bool {
         self.joined
     }
 
     /// Completes joining. Returns `true` if records were skipped, so the caches must be flushed.
-    pub fn finish_joining(&mut self) -> bool {
+    pub(crate) fn finish_joining(&mut self) -> bool {
         self.joined = true;
         self.streams.values_mut().for_each(|stream| stream.initial_head = stream.head);
         self.advanced = Advanced::All;
@@ -239,7 +240,7 @@ impl Streams {
     /// Returns `true` if the record is known to predate this peer's joining or its first contact
     /// with the stream.
     #[must_use]
-    pub fn is_past(&self, origin: Origin, seq: Seq) -> bool {
+    pub(crate) fn is_past(&self, origin: Origin, seq: Seq) -> bool {
         !self.joined || self.streams.get(&origin).is_some_and(|stream| seq.0 <= stream.initial_head)
     }
 
@@ -286,12 +287,12 @@ impl Streams {
 
     /// Returns the first sequence number of the next local batch.
     #[must_use]
-    pub fn next_own(&self) -> Seq {
+    pub(crate) fn next_own(&self) -> Seq {
         Seq(self.streams.get(&self.own).map_or(0, |stream| stream.head) + 1)
     }
 
     /// Logs a local batch, which must begin at [`Streams::next_own`].
-    pub fn issue(&mut self, batch: Batch, now: Instant) {
+    pub(crate) fn issue(&mut self, batch: Batch, now: Instant) {
         debug_assert_eq!(batch.first, self.next_own(), "local sequence numbers must be contiguous");
         let (own, last) = (self.own, batch.last().0);
         if let Some(stream) = self.streams.get_mut(&own) {
@@ -304,7 +305,7 @@ impl Streams {
 
     /// Returns `true` if all of `first..=last` is applied, so the batch need not be decoded.
     #[must_use]
-    pub fn is_duplicate(&self, origin: Origin, first: Seq, last: Seq) -> bool {
+    pub(crate) fn is_duplicate(&self, origin: Origin, first: Seq, last: Seq) -> bool {
         match self.streams.get(&origin) {
             Some(stream) => stream.contains(first.0, last.0),
             None => self.forgotten(origin).is_some_and(|last_seq| last <= last_seq),
@@ -312,7 +313,7 @@ impl Streams {
     }
 
     /// Copies a batch's bytes into a buffer for the log.
-    pub fn copy_of(&mut self, wire: &[u8]) -> Arc<BodyBuffer> {
+    pub(crate) fn copy_of(&mut self, wire: &[u8]) -> Arc<BodyBuffer> {
         self.log.copy_buffer(wire)
     }
 
@@ -321,7 +322,7 @@ impl Streams {
     /// # Errors
     /// Returns [`DropReason::StreamLimit`] or [`DropReason::GapLimit`] at those limits. Only the
     /// head is updated, so that the batch is pulled later.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         origin: Origin,
         batch: Batch,
@@ -349,7 +350,11 @@ impl Streams {
     ///
     /// # Errors
     /// Returns [`DropReason::StreamLimit`] if too many streams are tracked.
-    pub fn ensure_tracked(&mut self, origin: Origin, now: Instant) -> Result<(), DropReason> {
+    pub(crate) fn ensure_tracked(
+        &mut self,
+        origin: Origin,
+        now: Instant,
+    ) -> Result<(), DropReason> {
         self.track(origin, 0, now)
     }
 
@@ -357,7 +362,12 @@ impl Streams {
     ///
     /// # Errors
     /// Returns [`DropReason::StreamLimit`] if too many streams are tracked.
-    pub fn hear(&mut self, head: Head, from: PeerId, now: Instant) -> Result<bool, DropReason> {
+    pub(crate) fn hear(
+        &mut self,
+        head: Head,
+        from: PeerId,
+        now: Instant,
+    ) -> Result<bool, DropReason> {
         let known = self.forgotten(head.origin).unwrap_or_default();
         if head.origin == self.own || head.head.0 == 0 || head.head <= known {
             return Ok(false);
@@ -381,7 +391,7 @@ impl Streams {
     }
 
     /// Records the peer that revealed a gap by sending a later batch.
-    pub fn revealed(&mut self, origin: Origin, from: PeerId) {
+    pub(crate) fn revealed(&mut self, origin: Origin, from: PeerId) {
         if let Some(stream) = self.streams.get_mut(&origin) {
             stream.revealed_by = Some(from);
         }
@@ -389,17 +399,17 @@ impl Streams {
 
     /// Returns the peer that most recently revealed a gap in this stream.
     #[must_use]
-    pub fn revealed_by(&self, origin: Origin) -> Option<PeerId> {
+    pub(crate) fn revealed_by(&self, origin: Origin) -> Option<PeerId> {
         self.streams.get(&origin)?.revealed_by
     }
 
     /// Returns up to `limit` missing ranges of a stream, in ascending order.
-    #[must_use]
-    pub fn missing(&self, origin: Origin, limit: usize) -> Vec<(Seq, Seq)> {
+    #[cfg(test)]
+    pub(crate) fn missing(&self, origin: Origin, limit: usize) -> Vec<(Seq, Seq)> {
         self.missing_after(origin, Seq(0), limit)
     }
 
-    /// Like [`missing`](Self::missing), for the records above `after`.
+    /// Returns up to `limit` missing ranges of a stream above `after`, in ascending order.
     pub(crate) fn missing_after(
         &self,
         origin: Origin,
@@ -414,13 +424,13 @@ impl Streams {
 
     /// Returns `true` if any record up to the stream's head is missing.
     #[must_use]
-    pub fn is_missing(&self, origin: Origin) -> bool {
+    pub(crate) fn is_missing(&self, origin: Origin) -> bool {
         self.streams.get(&origin).is_some_and(|stream| stream.missing().next().is_some())
     }
 
     /// Marks an unrecoverable range as applied after its flush, and keeps `touched` as its summary
     /// for other peers.
-    pub fn give_up(&mut self, range: StreamRange, touched: &Touched, now: Instant) {
+    pub(crate) fn give_up(&mut self, range: StreamRange, touched: &Touched, now: Instant) {
         let StreamRange { origin, lo, hi } = range;
         let Some(stream) = self.streams.get_mut(&origin) else { return };
         let hi = hi.0.min(stream.head);
@@ -435,32 +445,32 @@ impl Streams {
     }
 
     /// Evicts log contents that exceed their age limit.
-    pub fn expire(&mut self, now: Instant) {
+    pub(crate) fn expire(&mut self, now: Instant) {
         self.log.expire(now);
     }
 
     /// Returns the summary of evicted records from `lo`: the last sequence number that it covers,
     /// at most `hi`, and the affected shards, or `None` if they are unknown.
     #[must_use]
-    pub fn summary(&self, origin: Origin, lo: Seq, hi: Seq) -> (Seq, Option<Touched>) {
+    pub(crate) fn summary(&self, origin: Origin, lo: Seq, hi: Seq) -> (Seq, Option<Touched>) {
         let (end, touched) = self.log.summary(origin, lo.0, hi.0);
         (Seq(end), touched)
     }
 
     /// Returns the logged batches that overlap a range, in ascending order.
-    pub fn logged(&self, origin: Origin, lo: Seq, hi: Seq) -> impl Iterator<Item = &Batch> {
+    pub(crate) fn logged(&self, origin: Origin, lo: Seq, hi: Seq) -> impl Iterator<Item = &Batch> {
         self.log.range(origin, lo.0, hi.0)
     }
 
     /// Returns when a record was logged, if it is still in the log.
     #[must_use]
-    pub fn logged_at(&self, origin: Origin, seq: Seq) -> Option<Instant> {
+    pub(crate) fn logged_at(&self, origin: Origin, seq: Seq) -> Option<Instant> {
         self.log.arrival_time(origin, seq.0)
     }
 
     /// Returns the parts of `lo..=hi` that are applied, whether or not they are still logged.
     #[must_use]
-    pub fn applied_within(&self, origin: Origin, lo: Seq, hi: Seq) -> RangeSet {
+    pub(crate) fn applied_within(&self, origin: Origin, lo: Seq, hi: Seq) -> RangeSet {
         let mut applied = RangeSet::new();
         if let Some(stream) = self.streams.get(&origin) {
             applied.insert(lo.0, hi.0.min(stream.applied));
@@ -474,19 +484,19 @@ impl Streams {
     }
 
     /// Returns the streams whose applied position or known state changed since the last call.
-    pub fn take_advanced(&mut self) -> Advanced {
+    pub(crate) fn take_advanced(&mut self) -> Advanced {
         std::mem::replace(&mut self.advanced, Advanced::Some(BTreeSet::new()))
     }
 
     /// Returns when this peer last saw the stream's head advance.
     #[must_use]
-    pub fn moved_at(&self, origin: Origin) -> Instant {
+    pub(crate) fn moved_at(&self, origin: Origin) -> Instant {
         self.streams.get(&origin).map_or(Instant::ZERO, |stream| stream.moved_at)
     }
 
     /// Returns a stream's contiguous applied position and the highest sequence number seen.
     #[must_use]
-    pub fn marks(&self, origin: Origin) -> (Seq, Seq) {
+    pub(crate) fn marks(&self, origin: Origin) -> (Seq, Seq) {
         self.streams
             .get(&origin)
             .map_or_else(Default::default, |stream| (Seq(stream.applied), Seq(stream.head)))
@@ -498,15 +508,8 @@ impl Streams {
         tracked.or_else(|| self.forgotten(origin)).unwrap_or_default()
     }
 
-    /// Returns `true` if a joining peer adopted the stream at its head and has not flushed its
-    /// caches yet, so the stream's positions overstate what the caches reflect.
-    #[must_use]
-    pub fn is_adopted(&self, origin: Origin) -> bool {
-        !self.joined && self.streams.get(&origin).is_some_and(|stream| stream.adopted)
-    }
-
     /// Takes responsibility for passing a stream on. Returns `false` if it is not applied up to
-    /// `position`, or only [adopted](Self::is_adopted).
+    /// `position`, or if a joining peer has only adopted it at its head.
     pub(crate) fn vouch(&mut self, origin: Origin, position: Seq) -> bool {
         let Some(stream) = self.streams.get_mut(&origin) else {
             return position <= self.forgotten(origin).unwrap_or_default();
@@ -524,36 +527,30 @@ impl Streams {
 
     /// Returns the total number of streams ever tracked.
     #[must_use]
-    pub const fn taken_up(&self) -> u64 {
+    pub(crate) const fn taken_up(&self) -> u64 {
         self.tracked_total
     }
 
-    /// Returns the number of streams currently tracked.
-    #[must_use]
-    pub fn count(&self) -> usize {
-        self.streams.len()
-    }
-
     /// Returns each stream with its contiguous applied position and its head, ordered by origin.
-    pub fn all_marks(&self) -> impl Iterator<Item = (Origin, Seq, Seq)> {
+    pub(crate) fn all_marks(&self) -> impl Iterator<Item = (Origin, Seq, Seq)> {
         self.streams.iter().map(|(&o, stream)| (o, Seq(stream.applied), Seq(stream.head)))
     }
 
     /// Returns each stream's highest applied sequence number, ignoring gaps, ordered by origin.
-    pub fn greatest_applied(&self) -> impl Iterator<Item = (Origin, Seq)> {
+    pub(crate) fn greatest_applied(&self) -> impl Iterator<Item = (Origin, Seq)> {
         let greatest = |stream: &Stream| stream.out_of_order.last().unwrap_or(stream.applied);
         self.streams.iter().map(move |(&origin, stream)| (origin, Seq(greatest(stream))))
     }
 
     /// Returns each stream with the position at which this peer adopted it and its contiguous
     /// applied position, ordered by origin.
-    pub fn begun(&self) -> impl Iterator<Item = (Origin, Seq, Seq)> {
+    pub(crate) fn begun(&self) -> impl Iterator<Item = (Origin, Seq, Seq)> {
         self.streams.iter().map(|(&o, stream)| (o, Seq(stream.start), Seq(stream.applied)))
     }
 
     /// Returns the fingerprint of all heads, by bucket.
     #[must_use]
-    pub const fn fingerprint(&self) -> [u64; DIGEST_BUCKETS] {
+    pub(crate) const fn fingerprint(&self) -> [u64; DIGEST_BUCKETS] {
         self.buckets
     }
 
@@ -566,13 +563,13 @@ impl Streams {
 
     /// Returns the head of this peer's stream.
     #[must_use]
-    pub fn own_head(&self) -> Head {
+    pub(crate) fn own_head(&self) -> Head {
         let empty = Head { origin: self.own, head: Seq(0), floor: Seq(1) };
         self.streams.get(&self.own).map_or(empty, |stream| self.head_of(self.own, stream))
     }
 
     /// Returns the heads of the non-empty streams in the buckets that `wanted` selects.
-    pub fn heads(&self, wanted: impl Fn(usize) -> bool) -> impl Iterator<Item = Head> {
+    pub(crate) fn heads(&self, wanted: impl Fn(usize) -> bool) -> impl Iterator<Item = Head> {
         self.streams
             .iter()
             .filter(move |(origin, stream)| stream.head > 0 && wanted(bucket_of(**origin)))
@@ -581,12 +578,12 @@ impl Streams {
 
     /// Returns `true` if any head has advanced since `since`.
     #[must_use]
-    pub fn any_moved_since(&self, since: Instant) -> bool {
+    pub(crate) fn any_moved_since(&self, since: Instant) -> bool {
         self.moved_at >= since
     }
 
     /// Returns up to `limit` heads that have advanced since `since`.
-    pub fn moved_since(&self, since: Instant, limit: usize) -> impl Iterator<Item = Head> {
+    pub(crate) fn moved_since(&self, since: Instant, limit: usize) -> impl Iterator<Item = Head> {
         // Avoid scanning every stream for each packet while the mesh is idle.
         let streams = (self.moved_at >= since).then_some(&self.streams);
         streams
@@ -598,7 +595,7 @@ impl Streams {
     }
 
     /// Returns a snapshot of every stream, for status output.
-    pub fn views(&self, now: Instant) -> impl Iterator<Item = StreamView> {
+    pub(crate) fn views(&self, now: Instant) -> impl Iterator<Item = StreamView> {
         self.streams.iter().map(move |(&origin, stream)| StreamView {
             origin,
             applied: Seq(stream.applied),
@@ -613,18 +610,18 @@ impl Streams {
 
     /// Returns the log's current and maximum size, in bytes.
     #[must_use]
-    pub const fn log_bytes(&self) -> (usize, usize) {
+    pub(crate) const fn log_bytes(&self) -> (usize, usize) {
         self.log.bytes()
     }
 
     /// Returns the size of the summaries of evicted records, in bytes.
     #[must_use]
-    pub const fn summary_bytes(&self) -> usize {
+    pub(crate) const fn summary_bytes(&self) -> usize {
         self.log.summary_bytes()
     }
 
     /// Checks the internal invariants, and panics if one is violated.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let mut buckets = [0; DIGEST_BUCKETS];
         for (&origin, stream) in &self.streams {
             stream.out_of_order.check_invariants();

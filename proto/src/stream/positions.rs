@@ -44,7 +44,7 @@ impl Streams {
     ///
     /// A position takes effect only when another peer mentions its stream, so streams that the mesh
     /// has forgotten are not revived.
-    pub fn resume(&mut self, marks: &Marks) {
+    pub(crate) fn resume(&mut self, marks: &Marks) {
         let all = marks.applied.iter().chain(&marks.forgotten).take(STREAMS_MAX + FORGOTTEN_MAX);
         self.resumed = Some(all.map(|(&origin, &Seq(applied))| (origin, applied)).collect());
     }
@@ -63,7 +63,7 @@ impl Streams {
 
     /// Returns the positions applied by this process, or by the process that it resumed from.
     #[must_use]
-    pub fn marks_to_resume(&self) -> Marks {
+    pub(crate) fn marks_to_resume(&self) -> Marks {
         let saved = self.resumed.iter().filter(|_| !self.has_resumed).flatten();
         let saved = saved.map(|(&origin, &applied)| (origin, Seq(applied)));
         let applied = self.all_marks().map(|(origin, applied, _)| (origin, applied));

@@ -79,7 +79,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// Returns [`DropReason::Truncated`] if too few bytes remain.
-    pub fn bytes16(&mut self) -> Result<[u8; 16], DropReason> {
+    pub(crate) fn bytes16(&mut self) -> Result<[u8; 16], DropReason> {
         self.array()
     }
 }

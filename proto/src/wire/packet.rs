@@ -9,18 +9,18 @@ use crate::id::{Boot, ClusterTag, Origin, PeerId};
 use crate::wire::bytes::{Reader, Write};
 
 /// A random ID that a process chooses at startup to identify itself on the wire.
-pub type SenderId = [u8; 16];
+pub(crate) type SenderId = [u8; 16];
 
 /// The first byte of every packet (W-1).
 pub const MAGIC: u8 = 0x57;
 /// The current wire version.
 pub const VERSION: u8 = 2;
 /// The oldest wire version that this code can read.
-pub const OLDEST_VERSION: u8 = 2;
+pub(crate) const OLDEST_VERSION: u8 = 2;
 /// Length of the cleartext header, in bytes (W-1).
 pub const HEADER_BYTES: usize = 40;
 /// Length of the prelude at the start of the body, in bytes (W-4).
-pub const PRELUDE_BYTES: usize = 16;
+pub(crate) const PRELUDE_BYTES: usize = 16;
 /// Where the header has the cluster tag (W-1).
 const CLUSTER_OFFSET: usize = 8;
 
@@ -102,7 +102,7 @@ impl Header {
 }
 
 /// Appends the prelude: the origin that sends this packet (W-4).
-pub fn encode_prelude(origin: Origin, out: &mut Vec<u8>) {
+pub(crate) fn encode_prelude(origin: Origin, out: &mut Vec<u8>) {
     out.put_u64(origin.peer.0);
     out.put_u64(origin.boot.0);
 }

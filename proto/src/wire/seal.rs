@@ -17,12 +17,12 @@ use crate::error::DropReason;
 use crate::key::{KeyId, Root};
 
 /// A packet body buffer, aligned for zero-copy reads.
-pub type BodyBuffer = AlignedVec<16>;
+pub(crate) type BodyBuffer = AlignedVec<16>;
 
 /// Length of the checksum that follows an unencrypted body, in bytes (W-5).
 pub const PLAIN_TAG_BYTES: usize = 8;
 /// Length of the authentication tag that follows an encrypted body, in bytes (W-41).
-pub const TAG_BYTES: usize = 16;
+pub(crate) const TAG_BYTES: usize = 16;
 
 const CHECKSUM_SEED: u64 = 0x7765_6674_2e70_6c6e;
 
@@ -46,7 +46,11 @@ pub fn seal_plain(packet: &mut Vec<u8>, body_offset: usize) {
 /// # Errors
 /// Returns [`DropReason::Truncated`] if the checksum is missing, or [`DropReason::BadTag`] if it
 /// does not match.
-pub fn open_plain(header: &[u8], payload: &[u8], body: &mut BodyBuffer) -> Result<(), DropReason> {
+pub(crate) fn open_plain(
+    header: &[u8],
+    payload: &[u8],
+    body: &mut BodyBuffer,
+) -> Result<(), DropReason> {
     let (plain, tag) =
         payload.split_last_chunk::<PLAIN_TAG_BYTES>().ok_or(DropReason::Truncated)?;
     if checksum(header, plain) != *tag {

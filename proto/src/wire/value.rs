@@ -19,7 +19,8 @@ const OVERHEAD_BYTES_MAX: usize = 128 << 10;
 /// Size of each fragment of a text that is too long for one record, in bytes.
 const FRAGMENT_BYTES: usize = 32 << 10;
 /// Maximum number of fragments of one write.
-pub const PIECES_MAX: usize = (VALUE_BYTES_MAX + OVERHEAD_BYTES_MAX).div_ceil(FRAGMENT_BYTES);
+pub(crate) const PIECES_MAX: usize =
+    (VALUE_BYTES_MAX + OVERHEAD_BYTES_MAX).div_ceil(FRAGMENT_BYTES);
 /// Set in the operation byte if the change was imported from another region.
 const FLAG_IMPORTED: u8 = 0x80;
 /// Maximum version, which no clock reaches before the year 6429. The limit ensures that a later

@@ -8,10 +8,9 @@ use proptest::prelude::*;
 use super::mesh::identity;
 use crate::id::{Boot, Label, PeerName};
 use crate::member::codec::{Codec, DecodeError, HEADER_BYTES_MAX, IDENTITY_BYTES_MAX, Packet};
+use crate::member::hello::{HELLO_BYTES_MAX, Seen};
 use crate::member::identity::FocaIdentity;
-use crate::member::{
-    HELLO_BYTES_MAX, Hello, HelloKind, Identity, MemberConfig, MemberError, Membership, Seen,
-};
+use crate::member::{Hello, HelloKind, Identity, MemberConfig, MemberError, Membership};
 use crate::time::Instant;
 
 fn addrs() -> impl Strategy<Value = SocketAddr> {

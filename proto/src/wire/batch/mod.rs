@@ -17,8 +17,9 @@ use rkyv::api::high::to_bytes_in;
 use rkyv::rancor::Failure;
 use rkyv::{Archive, Serialize};
 
+pub(crate) use self::body::Body;
 use self::body::validate;
-pub use self::body::{Body, Hashes, Records, Run, TextPool};
+pub use self::body::{Records, Run, TextPool};
 use crate::clock::hlc::Hlc;
 use crate::error::DropReason;
 use crate::id::{KeyHash, KeyHasher, Namespace, Seq};
@@ -67,7 +68,7 @@ const RUN_BYTES: usize = 8;
 
 /// Accumulates records for the next batch.
 #[derive(Debug, Default)]
-pub struct BatchBuilder {
+pub(crate) struct BatchBuilder {
     columns: Columns,
     names: Vec<Namespace>,
     last_text: Vec<u8>,
@@ -84,25 +85,25 @@ pub struct BatchBuilder {
 impl BatchBuilder {
     /// Returns the number of records added so far.
     #[must_use]
-    pub const fn len(&self) -> u32 {
+    pub(crate) const fn len(&self) -> u32 {
         self.records
     }
 
     /// Returns `true` if no records have been added.
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.records == 0
     }
 
     /// Returns the current size of the batch before compression, in bytes.
     #[must_use]
-    pub const fn bytes(&self) -> usize {
+    pub(crate) const fn bytes(&self) -> usize {
         self.bytes + ARCHIVE_OVERHEAD
     }
 
     /// Adds a record if the batch stays within `limit` bytes, and returns whether it was added. The
     /// first record always fits.
-    pub fn push(&mut self, record: &Record<'_>, limit: usize) -> bool {
+    pub(crate) fn push(&mut self, record: &Record<'_>, limit: usize) -> bool {
         self.push_group(slice::from_ref(record), limit)
     }
 
@@ -110,7 +111,7 @@ impl BatchBuilder {
     ///
     /// Several records form an atomic group with its own run. They must differ only in their keys,
     /// and either all or none must have a text.
-    pub fn push_group(&mut self, records: &[Record<'_>], limit: usize) -> bool {
+    pub(crate) fn push_group(&mut self, records: &[Record<'_>], limit: usize) -> bool {
         let Some(&first) = records.first() else { return true };
         let group_note = (records.len() > 1)
             .then(|| Note { group: true, ..first.note.cloned().unwrap_or_default() });
@@ -195,7 +196,7 @@ impl BatchBuilder {
     }
 
     /// Finishes the batch with the sequence numbers `first..first + len()`, and resets the builder.
-    pub fn finish(&mut self, first: Seq, base: Hlc) -> Batch {
+    pub(crate) fn finish(&mut self, first: Seq, base: Hlc) -> Batch {
         let capacity = self.bytes();
         let archive = to_bytes_in::<_, Failure>(&self.columns, BodyBuffer::with_capacity(capacity))
             .expect("invariant: serializing plain columns to memory cannot fail");

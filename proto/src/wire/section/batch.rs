@@ -9,7 +9,7 @@ use crate::wire::batch::Form;
 use crate::wire::bytes::{Reader, Write};
 
 /// Maximum size of a batch section's header in bytes, including the origin and the interval.
-pub const BATCH_HEADER_BYTES_MAX: usize = 24 + 16 + 16;
+pub(crate) const BATCH_HEADER_BYTES_MAX: usize = 24 + 16 + 16;
 
 /// The members that a receiver must relay to, as a range of hashes of member and origin (W-14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

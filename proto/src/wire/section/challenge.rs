@@ -8,7 +8,7 @@ use crate::wire::bytes::{Reader, Write as _};
 use crate::wire::packet::SenderId;
 
 /// A token that, when echoed, proves that the sender can receive packets at its address.
-pub type Cookie = [u8; 16];
+pub(crate) type Cookie = [u8; 16];
 
 /// Padded content size of a challenge that is sent alone, which makes its packet as large as the
 /// response.
@@ -16,7 +16,7 @@ const CHALLENGE_PADDED_BYTES: usize = 56;
 
 /// Asks an unverified sender to echo a cookie (W-43).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Challenge {
+pub(crate) struct Challenge {
     /// The challenged sender.
     pub sender: SenderId,
     /// The cookie to echo.
@@ -25,7 +25,7 @@ pub struct Challenge {
 
 impl Challenge {
     /// Appends the challenge. Padding makes it as large as a response with a counter-challenge.
-    pub fn put(&self, padded: bool, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, padded: bool, out: &mut Vec<u8>) {
         put(out, Kind::Challenge, 0, 0, |out| {
             let end = out.len() + CHALLENGE_PADDED_BYTES;
             out.extend_from_slice(&self.sender);
@@ -40,7 +40,7 @@ impl Challenge {
     ///
     /// # Errors
     /// Returns [`DropReason::Truncated`] if the input is too short.
-    pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
+    pub(crate) fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         Ok(Self { sender: reader.bytes16()?, cookie: reader.bytes16()? })
     }

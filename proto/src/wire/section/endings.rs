@@ -11,7 +11,7 @@ const FLAG_FORGOTTEN: u8 = 1;
 
 /// A report of ended streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endings {
+pub(crate) struct Endings {
     /// Whether the sender has forgotten them.
     pub forgotten: bool,
     /// At most [`ENDINGS_MAX`] streams, each with its final sequence number.
@@ -20,7 +20,7 @@ pub struct Endings {
 
 impl Endings {
     /// Appends the section.
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         debug_assert!(
             self.endings.len() <= ENDINGS_MAX,
             "the caller must limit the number of endings"
@@ -37,7 +37,7 @@ impl Endings {
     ///
     /// # Errors
     /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
-    pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
+    pub(crate) fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         let mut endings = Vec::new();
         while !reader.is_empty() {

@@ -20,7 +20,7 @@ fn parts_to_flags(parts: usize) -> u8 {
 
 /// A request for a peer's head and for the age of its proofs in some parts of the streams (W-60).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FreshnessQuery {
+pub(crate) struct FreshnessQuery {
     /// Echoed in the reply.
     pub nonce: u64,
     /// A bitmap of the parts whose ages are requested.
@@ -33,7 +33,7 @@ pub struct FreshnessQuery {
 
 impl FreshnessQuery {
     /// Appends the query.
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         put(out, Kind::FreshnessQuery, parts_to_flags(self.streams.len()), self.wanted, |out| {
             out.put_u64(self.nonce);
             for &fingerprint in self.streams.iter().chain(&self.heads) {
@@ -46,7 +46,7 @@ impl FreshnessQuery {
     ///
     /// # Errors
     /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
-    pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
+    pub(crate) fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let parts = take_parts(section)?;
         let mut reader = Reader::new(section.body);
         let nonce = reader.u64()?;
@@ -59,7 +59,7 @@ impl FreshnessQuery {
 
 /// A reply's information about one part of the streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PartReply {
+pub(crate) struct PartReply {
     /// The proof's age in microseconds: all records that the part's streams issued longer ago are
     /// at or below this reply's heads. [`AGE_UNKNOWN`] if not requested or not known.
     pub age: u32,
@@ -69,7 +69,7 @@ pub struct PartReply {
 
 /// How a reply reports the streams and heads of one part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Listed {
+pub(crate) enum Listed {
     /// They match the fingerprints in the query, so they are not listed.
     Same,
     /// They follow in listings, with these numbers of entries per [`Class`].
@@ -81,11 +81,11 @@ pub enum Listed {
 }
 
 /// The sentinel value for an unknown age.
-pub const AGE_UNKNOWN: u32 = u32::MAX;
+pub(crate) const AGE_UNKNOWN: u32 = u32::MAX;
 
 /// The reply to a freshness query (W-61).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FreshnessReply {
+pub(crate) struct FreshnessReply {
     /// The query's nonce.
     pub nonce: u64,
     /// The responder's head, including every record that was queued when the query arrived.
@@ -96,7 +96,7 @@ pub struct FreshnessReply {
 
 impl FreshnessReply {
     /// Appends the reply.
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         put(out, Kind::FreshnessReply, parts_to_flags(self.parts.len()), 0, |out| {
             out.put_u64(self.nonce);
             out.put_u64(self.head.0);
@@ -120,7 +120,7 @@ impl FreshnessReply {
     ///
     /// # Errors
     /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
-    pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
+    pub(crate) fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let count = take_parts(section)?;
         let mut reader = Reader::new(section.body);
         let (nonce, head) = (reader.u64()?, Seq(reader.u64()?));
@@ -148,7 +148,7 @@ impl FreshnessReply {
 /// The status of a stream in the watermark of a listing's sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Class {
+pub(crate) enum Class {
     /// The watermark covers the stream.
     Counted = 0,
     /// The stream is excluded because its origin is unreachable.
@@ -159,12 +159,12 @@ pub enum Class {
 
 impl Class {
     /// All classes, in the order of their wire numbers.
-    pub const ALL: [Self; 3] = [Self::Counted, Self::Excluded, Self::Closed];
+    pub(crate) const ALL: [Self; 3] = [Self::Counted, Self::Excluded, Self::Closed];
 }
 
 /// The streams of one part and class, sent with a freshness reply (W-62).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listing {
+pub(crate) struct Listing {
     /// The query's nonce.
     pub nonce: u64,
     /// The index of the part.
@@ -177,7 +177,7 @@ pub struct Listing {
 
 impl Listing {
     /// Appends the listing.
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         debug_assert!(
             self.entries.len() <= LISTING_ENTRIES_MAX,
             "the caller must limit the number of entries"
@@ -195,7 +195,7 @@ impl Listing {
     ///
     /// # Errors
     /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
-    pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
+    pub(crate) fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let class = Class::ALL.get(usize::from(section.flags)).ok_or(DropReason::BadSection)?;
         let mut reader = Reader::new(section.body);
         let nonce = reader.u64()?;
@@ -213,14 +213,14 @@ impl Listing {
 
 /// Announces the end of the sender's stream when it leaves (W-63).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Farewell {
+pub(crate) struct Farewell {
     /// The final sequence number.
     pub head: Seq,
 }
 
 impl Farewell {
     /// Appends the farewell.
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         put(out, Kind::Farewell, 0, 0, |out| out.put_u64(self.head.0));
     }
 
@@ -228,7 +228,7 @@ impl Farewell {
     ///
     /// # Errors
     /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
-    pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
+    pub(crate) fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let head = Seq(Reader::new(section.body).u64()?);
         if head.0 == u64::MAX { Err(DropReason::BadSection) } else { Ok(Self { head }) }
     }

@@ -8,7 +8,7 @@ use crate::wire::bytes::{Reader, Write};
 
 /// One stream's head and floor (W-15).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub(crate) struct Head {
     /// The stream's origin.
     pub origin: Origin,
     /// The highest known sequence number.
@@ -22,7 +22,7 @@ const HEAD_BYTES: usize = 32;
 
 /// A list of stream heads, with request flags (W-15).
 #[derive(Clone, Copy, Debug)]
-pub struct Heads<'a> {
+pub(crate) struct Heads<'a> {
     /// A combination of [`ACK_WANTED`](Self::ACK_WANTED) and the other flags.
     pub flags: u8,
     list: List<'a>,
@@ -39,17 +39,17 @@ enum List<'a> {
 impl<'a> Heads<'a> {
     /// Requests an acknowledgement of the first listed stream, which is the sender's current or
     /// former stream.
-    pub const ACK_WANTED: u8 = 1;
+    pub(crate) const ACK_WANTED: u8 = 1;
     /// The sender listed every stream it knows.
-    pub const ALL: u8 = 2;
+    pub(crate) const ALL: u8 = 2;
     /// The sender has no stream list of its own yet and asks for all heads.
-    pub const WANTED: u8 = 4;
+    pub(crate) const WANTED: u8 = 4;
     /// Set with [`ALL`](Self::ALL) if the sender is still joining.
-    pub const FROM_JOINER: u8 = 8;
+    pub(crate) const FROM_JOINER: u8 = 8;
     /// The sender is leaving, and asks the receiver to accept the listed streams (W-31).
-    pub const LEAVING: u8 = 16;
+    pub(crate) const LEAVING: u8 = 16;
     /// The sender has applied the listed streams, and will hand them over before it leaves.
-    pub const ACCEPTED: u8 = 32;
+    pub(crate) const ACCEPTED: u8 = 32;
     /// Always set with [`WANTED`](Self::WANTED) and in digests. A peer of 0.1.3 retires no stream
     /// until every member has sent it (W-32).
     pub(crate) const RETIRES: u8 = 64;
@@ -58,12 +58,12 @@ impl<'a> Heads<'a> {
 
     /// Creates a section with at most [`HEADS_MAX`] heads.
     #[must_use]
-    pub const fn new(flags: u8, heads: &'a [Head]) -> Self {
+    pub(crate) const fn new(flags: u8, heads: &'a [Head]) -> Self {
         Self { flags, list: List::Decoded(heads) }
     }
 
     /// Returns an iterator over the heads.
-    pub fn iter(&self) -> impl Iterator<Item = Head> + use<'a> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Head> + use<'a> {
         let (decoded, encoded): (&[Head], &[u8]) = match self.list {
             List::Decoded(heads) => (heads, &[]),
             List::Encoded(bytes) => (&[], bytes),
@@ -72,7 +72,7 @@ impl<'a> Heads<'a> {
     }
 
     /// Appends the section.
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         self.put_after(0, out);
     }
 
@@ -95,7 +95,7 @@ impl<'a> Heads<'a> {
     ///
     /// # Errors
     /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
-    pub fn take(section: &Section<'a>) -> Result<Self, DropReason> {
+    pub(crate) fn take(section: &Section<'a>) -> Result<Self, DropReason> {
         let mut heads = section.body.chunks(HEAD_BYTES);
         if heads.len() > HEADS_MAX {
             return Err(DropReason::BadSection);

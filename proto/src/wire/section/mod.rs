@@ -22,25 +22,29 @@ use crate::error::DropReason;
 use crate::id::{Boot, Origin, PeerId};
 use crate::wire::bytes::{Reader, Write};
 
-pub use self::batch::{BATCH_HEADER_BYTES_MAX, BatchHead, Fragment, Interval, Part, WholeBatch};
+pub(crate) use self::batch::{BATCH_HEADER_BYTES_MAX, Interval, Part};
+pub use self::batch::{BatchHead, Fragment, WholeBatch};
 pub(crate) use self::batch::{FLAG_REPAIR, mark_repair};
-pub use self::challenge::{Challenge, Cookie, Keys, Response};
+pub(crate) use self::challenge::{Challenge, Cookie};
+pub use self::challenge::{Keys, Response};
 pub(crate) use self::departures::{Departure, Departures, Subject};
-pub use self::endings::Endings;
-pub use self::freshness::{
+pub(crate) use self::endings::Endings;
+pub(crate) use self::freshness::{
     AGE_UNKNOWN, Class, Farewell, FreshnessQuery, FreshnessReply, Listed, Listing, PartReply,
 };
-pub use self::heads::{Ack, Digest, Head, Heads};
+pub use self::heads::{Ack, Digest};
+pub(crate) use self::heads::{Head, Heads};
 pub(crate) use self::key_requests::KeyRequestList;
-pub use self::pulls::{Pull, Pulled, StreamRange};
+pub use self::pulls::StreamRange;
+pub(crate) use self::pulls::{Pull, Pulled};
 pub use self::summary::Summary;
 
 /// Length of a section header, in bytes.
-pub const SECTION_HEADER_BYTES: usize = 8;
+pub(crate) const SECTION_HEADER_BYTES: usize = 8;
 /// Probe flag: the sender's batches cannot reach the addressee (W-24).
-pub const PROBE_BLOCKED: u8 = 1;
+pub(crate) const PROBE_BLOCKED: u8 = 1;
 /// Probe flag: the sender must fragment its batches for the addressee (W-24).
-pub const PROBE_NARROW: u8 = 2;
+pub(crate) const PROBE_NARROW: u8 = 2;
 
 const fn padded(len: usize) -> usize {
     (len + 7) & !7

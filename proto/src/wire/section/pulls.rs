@@ -85,7 +85,7 @@ impl Pull {
 
 /// The end of a pull response (W-18).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pulled {
+pub(crate) struct Pulled {
     /// The request's nonce.
     pub nonce: u64,
     /// Ranges that the responder has applied but evicted from its log.
@@ -96,7 +96,7 @@ pub struct Pulled {
 
 impl Pulled {
     /// Appends the section.
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         debug_assert!(self.gone.len() + self.absent.len() <= PULL_RANGES_MAX, "too many ranges");
         let gone = u32::try_from(self.gone.len()).unwrap_or(u32::MAX);
         put(out, Kind::Pulled, 0, gone, |out| {
@@ -110,7 +110,7 @@ impl Pulled {
     ///
     /// # Errors
     /// Returns [`DropReason::Truncated`] or [`DropReason::BadSection`] if the section is malformed.
-    pub fn take(section: &Section<'_>) -> Result<Self, DropReason> {
+    pub(crate) fn take(section: &Section<'_>) -> Result<Self, DropReason> {
         let mut reader = Reader::new(section.body);
         let nonce = reader.u64()?;
         let mut gone = take_ranges(&mut reader)?;
