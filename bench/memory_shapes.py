@@ -7,7 +7,7 @@ from pathlib import Path
 
 import resp
 from docgen.markdown import Cell, table
-from resp import Command, Server, key_name
+from resp import BenchmarkError, Command, Server, key_name
 
 
 @dataclass(frozen=True)
@@ -103,6 +103,10 @@ def report(binary: Path) -> bool:
             add_row(shape.label, shape, shape.stored_bytes(agent), in_redis[shape])
         shape, flags = SMALL_HASHES, ["--region", "bench", "--separate-regions"]
         (agent,) = resp.start_weft(binary, stack, 1, flags)
+        # A region packs only once it has had keys for a while.
+        agent.call("SET", "first", "")
+        failure = BenchmarkError("the agent does not pack collections")
+        resp.wait_until(lambda: agent.info()["weft_is_packing"] == "1", failure)
         shape.write(agent)
         for fields in (1, 10):
             edit_small_hashes(agent, fields)

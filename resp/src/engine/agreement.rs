@@ -122,7 +122,8 @@ impl Engine {
         // A leader of 0.1.3 unpacks by rewriting the header and deleting the removals. That would
         // undo a concurrent change of the TTL, or the addition of an element that was removed.
         let would_be_unpacked = spans_regions
-            && (self.agreement.has_unpacking_agent() || self.regions.has_unpacking_region());
+            && (self.agreement.has_unpacking_agent()
+                || self.regions.has_unpacking_region(self.now));
         self.keyspace.packing = if would_be_unpacked || Bug::NeverPacks.is(self.election.bug) {
             Packing::Never
         } else if spans_regions {

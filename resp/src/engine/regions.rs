@@ -27,6 +27,9 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const TTL: Duration = MAJORITY_WAIT.saturating_add(RENEWAL_INTERVAL);
 /// The least time between two writes, so that two leaders that disagree cause little traffic.
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the first notice of another region may take to follow this region's. That region writes
+/// it once the first key has arrived.
+const FIRST_NOTICE_WAIT: Duration = Duration::from_secs(5);
 /// The most regions that are remembered for each database.
 const REGIONS_MAX: usize = 256;
 
@@ -38,6 +41,8 @@ pub(super) struct Regions {
     pub(super) settings: MemorySettings,
     /// The notices in each database, by region, with their deadlines.
     notices: [BTreeMap<String, (Notice, Duration)>; DATABASES],
+    /// Since when there have been notices without interruption.
+    has_notices_since: Option<Duration>,
     next_write: Duration,
     /// The number of batches that began with notices.
     pub(super) batches: u64,
@@ -91,10 +96,15 @@ impl Regions {
     }
 
     /// Returns whether the leader of another region may unpack the collections that it receives.
-    pub(super) fn has_unpacking_region(&self) -> bool {
-        let mut notices = self.notices.iter().flatten();
-        notices
-            .any(|(region, (notice, _))| !notice.keeps_packed && Some(region) != self.own.as_ref())
+    pub(super) fn has_unpacking_region(&self, now: Duration) -> bool {
+        let notices = self.notices.iter().flatten();
+        let mut others =
+            notices.filter(|(region, _)| Some(*region) != self.own.as_ref()).peekable();
+        if others.peek().is_none() {
+            // Only time tells a region whose databases are empty from one that does not exist.
+            return self.has_notices_since.is_none_or(|since| now < since + FIRST_NOTICE_WAIT);
+        }
+        others.any(|(_, (notice, _))| !notice.keeps_packed)
     }
 }
 
@@ -117,9 +127,13 @@ impl Engine {
 
     /// Draws the consequences of the other regions' notices.
     pub(super) fn compare_regions(&mut self) {
-        let Regions { own: Some(own), settings, notices, findings, .. } = &mut self.regions else {
+        let Regions { own: Some(own), settings, notices, has_notices_since, findings, .. } =
+            &mut self.regions
+        else {
             return;
         };
+        let has_notices = notices.iter().any(|notices| !notices.is_empty());
+        *has_notices_since = has_notices.then(|| has_notices_since.unwrap_or(self.now));
         let mut current = BTreeSet::new();
         for (notices, allowed) in notices.iter_mut().zip(&mut self.keyspace.allowed_eviction) {
             notices.retain(|_, (_, deadline)| self.now < *deadline);

@@ -113,6 +113,7 @@ fn concurrent_edits_of_a_packed_collection_merge() {
     let merges = |bug| {
         let (mut fleet, _gateways) = link(Config::default(), bug);
         let clients = [0, 1].map(|agent| fleet.connect_to(agent).unwrap());
+        repeat(&mut fleet, clients[0], "SET first v", 1);
         repeat(&mut fleet, clients[0], "HSET h a 1 b 1 c 1 d 1;SADD s a b", 1);
         assert!(is_packing(&fleet, 0) && is_packing(&fleet, 1));
         let in_eu = "HSET h a 2 e 2;HDEL h c;EXPIRE h 900;SREM s a;SADD s c";
@@ -132,6 +133,7 @@ fn refilling_a_deleted_collection_restores_no_removed_element() {
     let stays_removed = |bug| {
         let (mut fleet, _gateways) = link(Config::default(), bug);
         let clients = [0, 1].map(|agent| fleet.connect_to(agent).unwrap());
+        repeat(&mut fleet, clients[0], "SET first v", 1);
         repeat(&mut fleet, clients[0], "SADD s removed;SREM s removed", 1);
         write_concurrently(&mut fleet, clients, ["DEL s", "SADD s new"]);
         clients.into_iter().all(|client| fleet.run(client, "SMEMBERS s") == "*1 $3 new")
@@ -157,5 +159,23 @@ fn no_region_packs_while_an_agent_of_0_1_3_would_unpack() {
         leader.on_settings(follower, namespaces, &[(setting.to_owned(), value.to_owned())]);
         fleet.run_for(seconds(2));
         assert_eq!([0, 1].map(|agent| is_packing(&fleet, agent)), [packs; 2]);
+    }
+}
+
+#[test]
+fn packing_waits_for_the_first_notice_of_another_region() {
+    for (is_linked, wait) in [(true, seconds(1)), (false, seconds(6))] {
+        let (mut fleet, _gateways) = link(Config::default(), None);
+        if !is_linked {
+            fleet.sim.split(&[0], &[1], true);
+        }
+        let eu = fleet.connect_to(0).unwrap();
+        // While the databases are empty, the other region may run 0.1.3 unnoticed.
+        assert!(!is_packing(&fleet, 0));
+        fleet.run(eu, "SET first v");
+        fleet.run_for(seconds(1));
+        assert_eq!(is_packing(&fleet, 0), is_linked);
+        fleet.run_for(wait);
+        assert!(is_packing(&fleet, 0));
     }
 }
