@@ -91,6 +91,7 @@ test_agents() {
 }
 
 test_fleet() {
+  [ "$(id -u)" = 0 ] || die "this test needs root; run as root, or omit it with --no-root"
   # Not while building: `npm pack` replaces node/dist, which the suite `node` may be packing then.
   install_workers "$current"
   WEFT_RELEASED=$released WEFT_CURRENT=$current WEFT_PYTHON=$(venv_of default)/bin/python \

@@ -132,7 +132,7 @@ test_browsers() {
   step "browsers: store" scripts/test-browser.sh test bench
 }
 
-tools["old-releases"]="root node postgres python3 python3-dev redis-server"
+tools["old-releases"]="node postgres python3 redis-server"
 build_old_releases() { step "old-releases: build" scripts/compat.sh build; }
 test_old_releases() { step "old-releases" scripts/compat.sh test "${root_options[@]}"; }
 
