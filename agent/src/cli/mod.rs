@@ -77,9 +77,9 @@ mod reference;
 #[cfg(test)]
 mod tests;
 
-use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use self::exit::{EXIT_CODES_HELP, Failure};
@@ -190,6 +190,9 @@ fn report(failure: &Failure) -> ExitCode {
 /// on one line, like any other failure.
 fn report_parse_error(error: &clap::Error) -> ExitCode {
     use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
+    if let Some(message) = removed_setting(error) {
+        return report(&Failure::new(exit::CONFIG, message));
+    }
     if error.use_stderr() && error.kind() != DisplayHelpOnMissingArgumentOrSubcommand {
         let mut message = error.render().to_string();
         // Clap quotes the offending argument, which can be a URL with a password.
@@ -203,6 +206,17 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
     // A closed pipe is not an error.
     drop(error.print());
     exit::code(u8::try_from(error.exit_code()).unwrap_or(exit::USAGE))
+}
+
+/// Returns the message for an unknown flag that was a setting, if the command takes settings.
+fn removed_setting(error: &clap::Error) -> Option<String> {
+    let command = std::env::args_os().nth(1)?;
+    match error.get(ContextKind::InvalidArg)? {
+        ContextValue::String(flag) if command == "agent" || command == "config" => {
+            crate::config::removed_flag_error(flag)
+        }
+        _ => None,
+    }
 }
 
 /// Condenses clap's multi-line message to one line, dropping the usage that `--help` also shows.

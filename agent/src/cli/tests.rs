@@ -89,15 +89,6 @@ fn invalid_command_lines_are_usage_errors() {
 }
 
 #[test]
-fn replicated_flags_accept_hidden_held_aliases() {
-    parse("weft agent --held a --held b --held-dir /d --held-limit 2MiB").expect("valid flags");
-
-    let mut agent = Cli::command().find_subcommand("agent").expect("a subcommand").clone();
-    let help = agent.render_long_help().to_string();
-    assert!(help.contains("--replicated-limit") && !help.contains("--held"), "{help}");
-}
-
-#[test]
 fn long_help_has_a_summary_and_examples() {
     let mut commands = vec![Cli::command()];
     while let Some(mut command) = commands.pop() {

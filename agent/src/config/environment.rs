@@ -1,14 +1,14 @@
 //! Reads `WEFT_*` environment variables into a [`Layer`].
 //!
 //! An unknown variable causes a warning and not an error, because other programs can use the
-//! prefix.
+//! prefix. That of a removed setting is an error.
 
 use weft::text::{excerpt, list, trim};
 
 use super::error::ConfigError;
 use super::layer::{Layer, Raw};
 use super::schema::{Setting, SettingSource, Shape};
-use super::{settings, spelling, value};
+use super::{removed, settings, spelling, value};
 
 const PREFIX: &str = "WEFT_";
 /// Variables that the command line reads or sets, in addition to the settings.
@@ -24,6 +24,7 @@ pub(super) fn read(
 ) -> Result<Layer, ConfigError> {
     let mut layer = Layer::default();
     for (variable, text) in variables {
+        check_removed(&variable, &text)?;
         if is_unknown(&variable, &text) {
             layer.warnings.push(misspelling(&variable).unwrap_or_else(|| {
                 format!("ignoring unknown variable {}; see `weft agent --help`", excerpt(&variable))
@@ -49,6 +50,11 @@ pub(super) fn read(
     Ok(layer)
 }
 
+/// Fails if a variable sets a removed setting.
+pub(super) fn check_removed(name: &str, text: &str) -> Result<(), ConfigError> {
+    if is_unknown(name, text) { removed::check_variable(name) } else { Ok(()) }
+}
+
 /// Returns a warning for each of `variables` that resembles a known one.
 pub(crate) fn misspelt_variables(
     variables: impl IntoIterator<Item = (String, String)>,
@@ -71,7 +77,7 @@ fn is_unknown(name: &str, text: &str) -> bool {
 }
 
 fn misspelling(name: &str) -> Option<String> {
-    let variables = settings::with_aliases().map(Setting::variable);
+    let variables = settings::all().map(Setting::variable);
     let known: Vec<_> = variables.chain(COMMAND_VARIABLES.map(str::to_owned)).collect();
     let known = || known.iter().map(|variable| &variable[PREFIX.len()..]);
     let typed = name[PREFIX.len()..].to_ascii_uppercase().replace('-', "_");

@@ -16,7 +16,7 @@ use super::layer::{Layer, Raw};
 use super::path::expand_home;
 use super::resp::STRONG_DATABASES;
 use super::schema::{Setting, SettingSource, Shape};
-use super::{settings, sink, source, suggest};
+use super::{removed, settings, sink, source, suggest};
 
 /// Size limit of a configuration file. Real ones are far smaller, so a larger file is a mistake.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -74,12 +74,13 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
             layer.set(STRONG_DATABASES, Raw::List(strong), origin);
             continue;
         }
+        let origin = SettingSource::File { path: path.clone(), line };
+        removed::check_key(key.get_ref(), &origin)?;
         let Some(setting) = settings::from_key(key.get_ref()) else {
             let key = key.get_ref().to_string();
             let hint = suggest::hint(&key);
             return Err(ConfigError::UnknownKey { path, line, key, hint });
         };
-        let origin = SettingSource::File { path, line };
         let raw = to_raw(setting, value, &origin)?;
         if let (DeValue::Array(_), Raw::List(items)) = (value.get_ref(), &raw)
             && !matches!(setting, settings::SCOPE | settings::SEED)

@@ -40,19 +40,16 @@ impl Layer {
         }
     }
 
-    /// Adds the comma-separated items of every occurrence of a flag. An occurrence stays in one
-    /// piece if `is_one_item` returns true for its parts.
+    /// Adds the comma-separated items of every occurrence of a flag.
     pub(crate) fn flag_list<'a>(
         &mut self,
         setting: Setting,
         values: impl Iterator<Item = &'a String>,
-        is_one_item: impl Fn(&[String]) -> bool,
     ) -> Result<(), ConfigError> {
         let origin = SettingSource::Flag(setting);
         let mut all = Vec::new();
         for value in values {
             match list::split_all(&[value]) {
-                Ok(items) if is_one_item(&items) => all.push(value.clone()),
                 Ok(items) => {
                     self.check_split(&items, &origin);
                     all.extend(items);
@@ -76,17 +73,6 @@ impl Layer {
             items.iter().any(is_foreign).then(|| advice.to_owned())
         });
         self.warnings.extend(warning.map(|text| format!("{origin}: {text}")));
-    }
-
-    /// If both lists are set, gives each the items of both.
-    pub(super) fn unite_lists(&mut self, first: Setting, second: Setting) {
-        let lists = [first, second].map(|setting| self.get(setting).map(|raw| &raw.value));
-        let [Some(Raw::List(items)), Some(Raw::List(more))] = lists else { return };
-        let added = more.iter().filter(|item| !items.contains(item));
-        let all = Raw::List(items.iter().chain(added).cloned().collect());
-        for setting in [first, second] {
-            self.values.entry(setting).and_modify(|raw| raw.value = all.clone());
-        }
     }
 
     pub(crate) fn get(&self, setting: Setting) -> Option<&Sourced<Raw>> {

@@ -19,6 +19,7 @@ mod layer;
 mod path;
 mod print;
 pub(crate) mod reload;
+mod removed;
 mod replicated;
 mod resolver;
 mod resp;
@@ -49,6 +50,7 @@ pub(crate) use self::environment::misspelt_variables;
 pub(crate) use self::error::ConfigError;
 use self::layer::Layer;
 use self::reload::ConfigSources;
+pub(crate) use self::removed::flag_error as removed_flag_error;
 use self::resolver::Resolver;
 pub(crate) use self::resp::RespConfig;
 pub(crate) use self::secret::{
@@ -80,8 +82,9 @@ pub(crate) fn load_sources(sources: &ConfigSources) -> Result<AgentConfig, Confi
     load(&sources.flags, process_environment(), sources.file.as_deref())
 }
 
-/// Loads the configuration from `file` alone, ignoring the environment.
+/// Loads the configuration from `file` alone. Of the environment, only removed settings count.
 pub(crate) fn load_file(file: &Path) -> Result<AgentConfig, ConfigError> {
+    process_environment().try_for_each(|(name, text)| environment::check_removed(&name, &text))?;
     let mut config = load(&Layer::default(), [], Some(file))?;
     config.warnings.extend(source::excuse_variables(&mut config.sources));
     Ok(config)

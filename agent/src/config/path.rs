@@ -1,7 +1,7 @@
 //! Resolves path settings: expands `~`, and makes a file's paths relative to its directory.
 //!
-//! Earlier releases resolved every path against the working directory. That location stays in use,
-//! with a warning, if the alternative would lose a file or snapshots.
+//! Version 0.1.3 fell back on the same path in the working directory. Such a path is refused, because
+//! the agent would otherwise start without its seeds or stored state.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,8 @@ use super::schema::SettingSource;
 pub(super) enum PathKind {
     File,
     SnapshotDirectory,
-    /// A path whose setting was never resolved against the working directory.
+    VoterDirectory,
+    /// A path for which the working directory is not checked.
     Plain,
 }
 
@@ -27,45 +28,44 @@ pub(super) fn resolve(
     origin: &SettingSource,
 ) -> Result<(PathBuf, Option<String>), String> {
     check_length(given)?;
-    let home = in_home(given);
-    let is_tilde = home.is_some();
-    let intended = home.unwrap_or_else(|| beside_file(given, origin));
-    let literal = Path::new(".").join(given);
-    let is_distinct =
-        |path: &PathBuf| path != given && path.canonicalize().ok() != literal.canonicalize().ok();
+    let intended = in_home(given).unwrap_or_else(|| beside_file(given, origin))?;
     let shown = given.display();
-    let has_earlier_location = kind != PathKind::Plain && literal.exists();
-    if !has_earlier_location || intended.as_ref().is_ok_and(|path| !is_distinct(path)) {
-        let warning = given.to_string_lossy().starts_with('$').then(|| {
-            format!("{shown} is used literally, because variables in paths are not expanded")
-        });
-        return Ok((intended?, warning));
+    if is_misplaced(given, &intended, kind) {
+        let misplaced = std::env::current_dir().unwrap_or_default().join(given);
+        return Err(format!(
+            "{shown} means {}, but in the working directory {} exists; move it, or set an \
+             absolute path",
+            intended.display(),
+            misplaced.display()
+        ));
     }
-
-    let exists_only_here = !intended.as_ref().is_ok_and(|path| path.exists());
-    let keep = match kind {
-        PathKind::File | PathKind::Plain => exists_only_here,
-        // An empty directory literally named `~` is a mistake of an earlier run, not a choice.
-        PathKind::SnapshotDirectory => has_snapshots(&literal) || (exists_only_here && !is_tilde),
-    };
-    if keep {
-        let instead =
-            intended.map_or_else(|_| String::new(), |path| format!(", not {}", path.display()));
-        let warning = format!(
-            "using {shown} in the working directory, as earlier releases did{instead}; \
-             move it or set an absolute path"
-        );
-        return Ok((given.to_owned(), Some(warning)));
-    }
-    let intended = intended?;
-    let warning = (kind == PathKind::File).then(|| {
-        format!(
-            "using {}, not {shown} in the working directory as earlier releases did; \
-             set an absolute path to choose one",
-            intended.display()
-        )
-    });
+    let warning = given
+        .to_string_lossy()
+        .starts_with('$')
+        .then(|| format!("{shown} is used literally, because variables in paths are not expanded"));
     Ok((intended, warning))
+}
+
+/// Returns whether the working directory has what the agent will look for at `intended`.
+fn is_misplaced(given: &Path, intended: &Path, kind: PathKind) -> bool {
+    let Ok(literal) = Path::new(".").join(given).canonicalize() else { return false };
+    if intended.canonicalize().is_ok_and(|intended| intended == literal) {
+        return false;
+    }
+    let has_only_copy =
+        |is_state: fn(&str) -> bool| contains(&literal, is_state) && !contains(intended, is_state);
+    match kind {
+        PathKind::File => !intended.exists(),
+        PathKind::SnapshotDirectory => {
+            // Version 0.1.3 preferred these snapshots to any at `intended`, which may be stale.
+            let has_snapshots = contains(&literal, |name| name.contains(".held"));
+            // It also used an empty directory, unless an unexpanded `~` had created that.
+            let is_only_directory = !intended.exists() && in_home(given).is_none();
+            has_snapshots || is_only_directory || has_only_copy(is_service_state)
+        }
+        PathKind::VoterDirectory => has_only_copy(|name| name == "voter.redb"),
+        PathKind::Plain => false,
+    }
 }
 
 /// The result is absolute if it differs from `given`, so that `config print` can be saved anywhere.
@@ -80,7 +80,14 @@ fn beside_file(given: &Path, origin: &SettingSource) -> Result<PathBuf, String> 
     }
 }
 
-fn has_snapshots(directory: &Path) -> bool {
+/// Returns whether a file in the snapshot directory belongs to sinks, a gateway or sources.
+fn is_service_state(name: &str) -> bool {
+    name.ends_with(".sink")
+        || name.starts_with("sources-v1-")
+        || matches!(name, "sinks.roster" | "gateway.state")
+}
+
+fn contains(directory: &Path, is_match: fn(&str) -> bool) -> bool {
     let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.any(|entry| entry.file_name().to_string_lossy().contains(".held"))
+    entries.any(|entry| is_match(&entry.file_name().to_string_lossy()))
 }

@@ -55,41 +55,6 @@ impl<'a> Resolver<'a> {
         ))
     }
 
-    /// Returns whether any layer sets `setting`.
-    pub(super) fn is_set(&self, setting: Setting) -> bool {
-        self.find(setting).is_some()
-    }
-
-    /// Calls `resolve` with the name that the highest layer uses for a renamed setting. If that
-    /// layer uses both names, their parsed values must be equal.
-    pub(super) fn renamed<T: PartialEq>(
-        &self,
-        setting: Setting,
-        alias: Setting,
-        resolve: impl Fn(Setting) -> Result<Sourced<T>, ConfigError>,
-    ) -> Result<Sourced<T>, ConfigError> {
-        for layer in self.layers {
-            match (layer.get(setting), layer.get(alias)) {
-                (None, None) => {}
-                (Some(_), None) => break,
-                (None, Some(_)) => return resolve(alias),
-                (Some(_), Some(_)) => {
-                    let (new, old) = (resolve(setting)?, resolve(alias)?);
-                    if new.value == old.value {
-                        return Ok(new);
-                    }
-                    let problem = format!(
-                        "{alias} is the old name of {setting}, which has a different value in {}: \
-                         remove one of them",
-                        new.origin
-                    );
-                    return Err(ConfigError::BadValue { origin: old.origin, problem });
-                }
-            }
-        }
-        resolve(setting)
-    }
-
     /// Resolves a path that is, or is part of, the value of `setting`.
     pub(super) fn path(
         &self,

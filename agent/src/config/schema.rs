@@ -22,23 +22,21 @@ pub(crate) enum Shape {
 pub(crate) struct Setting {
     /// The key in a file, which is also the flag without its leading dashes.
     pub(super) key: &'static str,
-    /// The setting that this one is an earlier name of.
-    pub(super) renamed_to: Option<&'static str>,
     pub(super) shape: Shape,
     /// Whether the value is a secret, which only the environment may supply.
     pub(super) is_secret: bool,
 }
 
 impl Setting {
-    /// Returns an earlier name of this setting. A layer stores each name's value separately.
-    pub(super) const fn alias(self, key: &'static str) -> Self {
-        Self { key, renamed_to: Some(self.key), ..self }
-    }
-
-    /// Returns the environment variable: `WEFT_` followed by the key in upper case.
+    /// Returns the environment variable.
     pub(super) fn variable(self) -> String {
-        format!("WEFT_{}", self.key.to_ascii_uppercase().replace('-', "_"))
+        variable(self.key)
     }
+}
+
+/// Returns the environment variable for a key: `WEFT_` followed by the key in upper case.
+pub(super) fn variable(key: &str) -> String {
+    format!("WEFT_{}", key.to_ascii_uppercase().replace('-', "_"))
 }
 
 impl fmt::Display for Setting {

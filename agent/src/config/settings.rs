@@ -28,6 +28,7 @@ use super::error::ConfigError;
 use super::layer::Layer;
 use super::path::PathKind;
 use super::print::{self, Entry};
+use super::removed;
 use super::replicated;
 use super::resolver::Resolver;
 use super::resp::{self, RespConfig};
@@ -49,8 +50,6 @@ settings! {
         pub(crate) resp: RespConfig = RespConfig::resolve(resolver)?,
         pub(crate) sinks: Vec<Sourced<SinkConfig>> = resolver.sinks(),
         pub(crate) sources: Sources = resolver.sources(),
-        /// The earlier names that any source used.
-        aliases: Vec<Setting> = ALIASES.into_iter().filter(|&name| resolver.is_set(name)).collect(),
         /// Likely mistakes that do not prevent the agent from starting.
         pub(crate) warnings: Vec<String> = resolver.take_warnings(),
     }
@@ -133,7 +132,7 @@ settings! {
     /// needs its port if it follows a file in the same flag, or is a long name without a dot that
     /// looks like a secret. A hostname that does not resolve causes a warning in the log and in
     /// `weft status`.
-    SEED = flag("seed", List, "SEED").unsplit_if(value::is_one_seed).essential(),
+    SEED = flag("seed", List, "SEED").essential(),
     seeds: Vec<String> = list(|text| resolver.seed(SEED, text)) => print::list(seeds);
     /// Live members, including this peer, needed to become ready [default: 1]
     ///
@@ -216,8 +215,7 @@ settings! {
     ///
     /// The agent is not ready until it has copied the values.
     REPLICATED = flag("replicated", List, "NAMESPACE"),
-    replicated: Vec<String> = renamed(HELD, |name| resolver.list(name, replicated::normalize))
-        => print::list(replicated);
+    replicated: Vec<String> = list(replicated::normalize) => print::list(replicated);
     /// Directory for snapshots of replicated values [default: none]
     ///
     /// Snapshots let values survive a restart of all replicas. They are written once a minute and
@@ -227,9 +225,8 @@ settings! {
     /// A crash of all replicas loses the changes since the last snapshot. The agent locks the
     /// directory, which must not be writable by other users.
     REPLICATED_DIR = flag("replicated-dir", Text, "DIR"),
-    replicated_dir: Option<PathBuf> = renamed(HELD_DIR, |name| {
-        let kind = PathKind::SnapshotDirectory;
-        resolver.optional(name, |path| resolver.path(name, path.as_ref(), kind))
+    replicated_dir: Option<PathBuf> = optional(|path| {
+        resolver.path(REPLICATED_DIR, path.as_ref(), PathKind::SnapshotDirectory)
     }) => print::path(replicated_dir);
     /// Size limit of each replicated namespace [default: 256MiB]
     ///
@@ -240,7 +237,7 @@ settings! {
     /// rejected.
     REPLICATED_LIMIT = flag("replicated-limit", Text, "SIZE"),
     /// In bytes.
-    replicated_limit: u64 = renamed(HELD_LIMIT, |name| resolver.text(name, "256MiB", value::size))
+    replicated_limit: u64 = text("256MiB", value::size)
         => print::text(&replicated_limit.map(|&bytes| value::format_size(bytes)));
 
     ["Strong mode"]
@@ -265,7 +262,7 @@ settings! {
     STRONG_DIR = flag("strong-dir", Text, "DIR"),
     strong_dir: Option<PathBuf> = optional(|path| match path {
         "" => Err("the path is empty: name a directory".to_owned()),
-        path => resolver.path(STRONG_DIR, path.as_ref(), PathKind::Plain),
+        path => resolver.path(STRONG_DIR, path.as_ref(), PathKind::VoterDirectory),
     }) => print::path(strong_dir);
 
     ["Regions"]
@@ -301,7 +298,7 @@ settings! {
     ///
     /// No region means only the local one, and * means all. A replicated namespace cannot have a
     /// scope; use its option 'region=NAME'.
-    SCOPE = flag("scope", List, "RULE").unsplit_if(value::is_one_scope),
+    SCOPE = flag("scope", List, "RULE"),
     scopes: Vec<String> = list(value::scope) => print::list(scopes);
     /// Maximum replication lag of this region's databases [default: 0s]
     ///
@@ -402,12 +399,6 @@ settings! {
         }));
 }
 
-const HELD: Setting = REPLICATED.alias("held");
-const HELD_DIR: Setting = REPLICATED_DIR.alias("held-dir");
-const HELD_LIMIT: Setting = REPLICATED_LIMIT.alias("held-limit");
-/// The earlier names of renamed settings.
-pub(super) const ALIASES: [Setting; 3] = [HELD, HELD_DIR, HELD_LIMIT];
-
 /// The default of `push-ttl` and `compare-every`, as in the library.
 const GATEWAY_PERIOD_DEFAULT: Duration = Duration::from_secs(300);
 
@@ -433,8 +424,8 @@ impl SettingArgs {
     pub(super) fn layer(&self) -> Result<Layer, ConfigError> {
         let mut layer = Layer::default();
         Flags::declarations().iter().try_for_each(|flag| flag.read(&self.flags.0, &mut layer))?;
-        // Each occurrence of a repeatable flag adds to the list, under either name.
-        layer.unite_lists(REPLICATED, HELD);
+        let mut seeds = self.flags.0.get_many::<String>(SEED.key).unwrap_or_default();
+        seeds.try_for_each(|value| removed::check_seed_flag(SEED, value))?;
         Ok(layer)
     }
 }
@@ -444,13 +435,9 @@ impl SettingArgs {
 struct Flags(ArgMatches);
 
 impl Flags {
-    /// Returns the settings and earlier names that have a flag, grouped by heading.
+    /// Returns the settings that have a flag, grouped by heading.
     fn declarations() -> Vec<Declaration> {
         let mut flags: Vec<_> = declarations().filter(|flag| !flag.setting.is_secret).collect();
-        for alias in ALIASES {
-            let renamed = declarations().filter(|flag| alias.renamed_to == Some(flag.setting.key));
-            flags.extend(renamed.map(|flag| flag.for_alias(alias)));
-        }
         flags.sort_by_key(|flag| declarations().position(|first| first.heading == flag.heading));
         flags
     }
@@ -662,41 +649,27 @@ pub(super) fn all() -> impl Iterator<Item = Setting> {
 
 /// Returns whether a value can be a bare number: a port, bytes, seconds or a database.
 pub(super) fn takes_number(setting: Setting) -> bool {
-    let key = setting.renamed_to.unwrap_or(setting.key);
     let names = ["IP:PORT", "ADDR", "SIZE", "DURATION", "N,..."];
-    declarations().any(|it| it.setting.key == key && names.contains(&it.value_name))
+    declarations().any(|it| it.setting == setting && names.contains(&it.value_name))
 }
 
 pub(super) fn durations() -> impl Iterator<Item = Setting> {
     declarations().filter(|it| it.value_name == "DURATION").map(|it| it.setting)
 }
 
-/// Returns every setting, followed by the earlier names.
-pub(super) fn with_aliases() -> impl Iterator<Item = Setting> {
-    all().chain(ALIASES)
-}
-
-/// Looks a setting or an alias up by its key.
+/// Looks a setting up by its key.
 pub(super) fn from_key(key: &str) -> Option<Setting> {
-    with_aliases().find(|setting| setting.key == key)
+    all().find(|setting| setting.key == key)
 }
 
-/// Looks a setting or an alias up by its environment variable.
+/// Looks a setting up by its environment variable.
 pub(super) fn from_variable(name: &str) -> Option<Setting> {
-    with_aliases().find(|setting| setting.variable() == name)
+    all().find(|setting| setting.variable() == name)
 }
 
 /// Renders the configuration as TOML. With `origins`, each line also gives the value's source.
-///
-/// A setting that was given by an earlier name is printed under both, because a script that passes
-/// that name also looks for it in the output.
 pub(crate) fn print(config: &AgentConfig, origins: bool) -> String {
-    let lines = entries(config).flat_map(|(setting, entry)| {
-        let alias = config.aliases.iter().find(|alias| alias.renamed_to == Some(setting.key));
-        let repeated = alias.map(|&alias| (alias, entry.clone()));
-        std::iter::once((setting, entry)).chain(repeated)
-    });
-    print::render(lines, origins)
+    print::render(entries(config), origins)
         + &sink::print(&config.sinks, origins)
         + &source::print(&config.sources, origins)
 }
@@ -730,10 +703,7 @@ mod tests {
     fn reference_row(flag: Declaration) -> [String; 3] {
         let Declaration { setting, value_name, .. } = flag;
         let help = flag.arg().get_long_help().expect("a help text").to_string();
-        let (mut text, default) = reference::describe(&help);
-        for alias in ALIASES.iter().filter(|alias| alias.renamed_to == Some(setting.key)) {
-            text += &format!(" Alias: `{alias}`.");
-        }
+        let (text, default) = reference::describe(&help);
         let default = match setting.shape {
             Switch => "`false`".to_owned(),
             List if default.is_empty() => "none".to_owned(),
@@ -760,7 +730,7 @@ mod tests {
     #[test]
     fn flags_match_the_non_secret_settings() {
         let mut keys = BTreeSet::from(["config"]);
-        for setting in with_aliases().filter(|setting| !setting.is_secret) {
+        for setting in all().filter(|setting| !setting.is_secret) {
             assert!(flags(&[&format!("--{setting}=1")]).get(setting).is_some(), "{setting}");
             assert!(keys.insert(setting.key), "{setting} is listed twice");
         }
@@ -768,19 +738,6 @@ mod tests {
         assert_eq!(
             keys,
             command.get_arguments().filter_map(clap::Arg::get_long).collect::<BTreeSet<_>>()
-        );
-    }
-
-    #[test]
-    fn alias_flags_add_to_a_list_and_must_agree_on_a_single_value() {
-        let config = |line: &str| load(&flags(&Vec::from_iter(line.split(' '))), [], None);
-        let both =
-            config("--replicated=a,b --held=b,c --held-dir=/d/ --replicated-dir=/d").unwrap();
-        assert_eq!(both.replicated.value, ["a", "b", "c"]);
-        assert_eq!(
-            config("--held=a --held-dir=/a --replicated-dir=/b").unwrap_err().to_string(),
-            "--held-dir: held-dir is the old name of replicated-dir, which has a different value \
-             in --replicated-dir: remove one of them"
         );
     }
 
@@ -868,7 +825,6 @@ resp-strong-databases = []               # default
 resp-maxmemory-policy = \"noeviction\"     # default
 # resp-max-staleness: none               # default
 resp-min-replicas = 0                    # default
-resp-regions-upgraded = false            # default
 resp-keyspace-events = \"\"                # default
 resp-max-clients = 10000                 # default
 resp-max-request = \"32MiB\"               # default

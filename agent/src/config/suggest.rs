@@ -10,10 +10,9 @@ pub(super) fn hint(key: &str) -> String {
     // Underscores instead of dashes are the most common typo, and do not count as edits.
     let typed = key.to_ascii_lowercase().replace('_', "-");
     let known = || settings::all().filter(|setting| !setting.is_secret);
-    let names = known().chain(settings::ALIASES).map(|setting| setting.key);
-    let primary = |name| settings::from_key(name).and_then(|it| it.renamed_to).unwrap_or(name);
+    let names = known().map(|setting| setting.key);
     let of_redis = known().map(|it| it.key).find(|key| key.strip_prefix("resp-") == Some(&typed));
-    match of_redis.or_else(|| closest(&typed, names.chain([SINK])).map(primary)) {
+    match of_redis.or_else(|| closest(&typed, names.chain([SINK]))) {
         Some(name) => format!("did you mean \"{name}\"?"),
         None => format!(
             "known keys: {}",
@@ -39,7 +38,7 @@ mod tests {
     fn hint_suggests_close_keys_and_otherwise_lists_all() {
         assert_eq!(hint("seeds"), "did you mean \"seed\"?");
         assert_eq!(hint("log_format"), "did you mean \"log-format\"?");
-        assert_eq!(hint("held_dir"), "did you mean \"replicated-dir\"?");
+        assert_eq!(hint("replicated_dir"), "did you mean \"replicated-dir\"?");
         assert_eq!(hint("Bnd"), "did you mean \"bind\"?");
         assert!(hint("quorum").starts_with("known keys: cluster, name,"), "{}", hint("quorum"));
         assert!(!hint("quorum").contains(" key,"), "{}", hint("quorum"));

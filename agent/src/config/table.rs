@@ -76,18 +76,16 @@ pub(super) struct Declaration {
     help: &'static [&'static str],
     pub(super) value_name: &'static str,
     is_essential: bool,
-    is_one_item: fn(&[String]) -> bool,
 }
 
 /// Declares a setting that a flag, a variable or a file can set.
 pub(super) const fn flag(key: &'static str, shape: Shape, value_name: &'static str) -> Declaration {
     Declaration {
-        setting: Setting { key, renamed_to: None, shape, is_secret: false },
+        setting: Setting { key, shape, is_secret: false },
         heading: "",
         help: &[],
         value_name,
         is_essential: false,
-        is_one_item: |_| false,
     }
 }
 
@@ -104,25 +102,14 @@ impl Declaration {
         Self { is_essential: true, ..self }
     }
 
-    /// Keeps an occurrence of a list flag in one piece if `is_one_item` returns true for its
-    /// comma-separated parts.
-    pub(super) const fn unsplit_if(self, is_one_item: fn(&[String]) -> bool) -> Self {
-        Self { is_one_item, ..self }
-    }
-
     pub(super) const fn with_help(self, heading: &'static str, help: &'static [&str]) -> Self {
         Self { heading, help, ..self }
-    }
-
-    /// Returns the hidden flag for an earlier name of this setting.
-    pub(super) const fn for_alias(self, alias: Setting) -> Self {
-        Self { setting: alias, ..self }
     }
 
     /// Returns the flag. Except for a switch, it takes unparsed text, so that all sources are
     /// validated in the same way.
     pub(super) fn arg(&self) -> Arg {
-        let Setting { key, shape, renamed_to, .. } = self.setting;
+        let Setting { key, shape, .. } = self.setting;
         let arg = Arg::new(key).long(key).value_name(self.value_name);
         let arg = match shape {
             Shape::Text | Shape::Number | Shape::Fraction => arg,
@@ -133,9 +120,6 @@ impl Declaration {
                 .default_missing_value("true")
                 .value_parser(value::switch),
         };
-        if let Some(name) = renamed_to {
-            return arg.help(format!("Old name of --{name}")).hide(true);
-        }
         let lines: Vec<_> = self.help.iter().map(|line| line.trim()).collect();
         let paragraphs: Vec<_> = lines.split(|line| line.is_empty()).map(|p| p.join(" ")).collect();
         let arg = arg.help(&paragraphs[0]).help_heading(self.heading);
@@ -145,14 +129,14 @@ impl Declaration {
 
     /// Adds the flag to `layer`, if it was given.
     pub(super) fn read(&self, matches: &ArgMatches, layer: &mut Layer) -> Result<(), ConfigError> {
-        let Self { setting, is_one_item, .. } = *self;
+        let setting = self.setting;
         match setting.shape {
             Shape::Text | Shape::Number | Shape::Fraction => {
                 layer.flag_text(setting, matches.get_one(setting.key));
             }
             Shape::List => {
                 let values = matches.get_many(setting.key).unwrap_or_default();
-                layer.flag_list(setting, values, is_one_item)?;
+                layer.flag_list(setting, values)?;
             }
             Shape::Switch => {
                 if let Some(&on) = matches.get_one(setting.key) {

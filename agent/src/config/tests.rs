@@ -250,7 +250,6 @@ fn resp_settings_reach_the_server_and_round_trip() {
         resp-maxmemory-policy = "allkeys-lru"
         resp-max-staleness = "2.5s"
         resp-min-replicas = 1
-        resp-regions-upgraded = true
         resp-keyspace-events = "Ex"
         resp-max-clients = 2
         resp-max-request = "3MB"
@@ -266,7 +265,6 @@ fn resp_settings_reach_the_server_and_round_trip() {
     assert_eq!(print(&reloaded, false), printed);
     let server = reloaded.resp.read(u64::MAX).unwrap();
     let sizes = [server.max_request_bytes, server.max_output_bytes, server.max_buffer_bytes];
-    assert!(server.regions_upgraded);
     assert_eq!(sizes, [3_000_000, 4_000_000, 5_000_000]);
     assert_eq!(
         [server.min_replicas_to_write, server.max_clients, server.max_tracked_keys],
@@ -360,62 +358,6 @@ fn every_setting_has_its_own_key_and_variable() {
 }
 
 #[test]
-fn alias_keys_and_variables_set_the_replicated_settings() {
-    let printed = |layer: Layer| print(&resolve(&[&layer]).expect("valid"), false);
-    let text =
-        "replicated = [\"a\", \"b\"]\nreplicated-dir = \"/d\"\nreplicated-limit = \"2MiB\"\n";
-    let both: String = text
-        .lines()
-        .flat_map(|line| [line.to_owned(), line.replace("replicated", "held")])
-        .map(|line| line + "\n")
-        .collect();
-    for (name, expected) in [("replicated", text), ("held", &both)] {
-        let output = printed(file::parse("f", &text.replace("replicated", name)).expect("valid"));
-        assert!(output.contains(expected), "{output}");
-        assert_eq!(output.contains("held"), name == "held");
-        assert_eq!(printed(file::parse("f", &output).expect("valid")), output);
-        let vars = [("", "a,b"), ("_DIR", "/d"), ("_LIMIT", "2MiB")].map(|(suffix, value)| {
-            (format!("WEFT_{}{suffix}", name.to_uppercase()), value.to_owned())
-        });
-        assert_eq!(printed(environment::read(vars).expect("valid")), output);
-    }
-}
-
-#[test]
-fn alias_has_the_precedence_of_its_source() {
-    for (key, variable) in
-        [("replicated-limit", "WEFT_HELD_LIMIT"), ("held-limit", "WEFT_REPLICATED_LIMIT")]
-    {
-        let file = file::parse("f", &format!("{key} = \"1MiB\"")).expect("valid");
-        let vars = environment::read(env(&[(variable, "2MiB")])).expect("valid");
-        let limit = resolve(&[&vars, &file]).expect("valid").replicated_limit;
-        assert_eq!((limit.value, limit.origin.to_string()), (2 << 20, variable.to_owned()));
-        let flags = flag(settings::REPLICATED_LIMIT, "3MiB");
-        let config = load(&flags, env(&[(variable, "2MiB")]), None).expect("valid");
-        assert_eq!(config.replicated_limit.value, 3 << 20);
-    }
-}
-
-#[test]
-fn alias_and_primary_name_must_agree_in_one_source() {
-    assert_eq!(
-        error_for("replicated = []\nheld = [\"a\"]"),
-        "weft.toml:2: held is the old name of replicated, which has a different value in \
-         weft.toml:1: remove one of them"
-    );
-    let (primary, alias) = ("WEFT_REPLICATED_LIMIT", "WEFT_HELD_LIMIT");
-    for (first, second) in [(primary, alias), (alias, primary)] {
-        let config = |size| load(&Layer::default(), env(&[(first, "1GiB"), (second, size)]), None);
-        let error = config("2GiB").expect_err("they differ").to_string();
-        assert!(error.starts_with(alias) && error.contains(primary), "{error}");
-        // An empty variable counts as unset.
-        for size in ["1024MiB", ""] {
-            assert_eq!(config(size).expect("they agree").replicated_limit.value, 1 << 30);
-        }
-    }
-}
-
-#[test]
 fn sizes_have_a_unit_and_a_range() {
     let limit = |text: &str| {
         let layer = file::parse("f", &format!("replicated-limit = \"{text}\"")).expect("valid");
@@ -460,7 +402,10 @@ fn forms_of_other_servers_are_accepted_or_explained() {
         ("resp = 1\nresp-maxmemory = 104857600", r#"resp-maxmemory = "100MiB""#),
         ("resp = 1\nresp-maxmemory = 512", "such as 512MiB"),
         ("resp = 1\nresp-maxmemory = '1gb'", r#"replicated-limit = "1000MB""#),
-        ("resp = 1\nresp-maxmemory = '1gb'\nheld-limit = '5MB'", "set --replicated-limit 1000MB"),
+        (
+            "resp = 1\nresp-maxmemory = '1gb'\nreplicated-limit = '5MB'",
+            "set --replicated-limit 1000MB",
+        ),
         ("resp = 1\nresp-script-timeout = 5000", "means 1h23m20s; write 5000ms or 5000s"),
         (
             "region = 'eu'\nseparate-regions = true\nreplicated = 'orders region=eu,uk'",

@@ -141,7 +141,9 @@ pub(super) fn voter(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn scope(text: &str) -> Result<String, String> {
-    text.parse::<Scope>().map(|scope| scope.to_string()).map_err(|error| error.to_string())
+    // A pattern that was split at a comma leaves a part without `=`.
+    let hint = if text.contains('=') { "" } else { "; write \\, for a comma in a pattern" };
+    text.parse::<Scope>().map(|scope| scope.to_string()).map_err(|error| format!("{error}{hint}"))
 }
 
 /// Parses `REGION` or `REGION=HOST:PORT`. The address may start with `tcp://`.
@@ -198,16 +200,4 @@ pub(crate) fn log_filter(text: &str) -> Result<String, String> {
     let filter = list::split(text).iter().map(directive).collect::<Vec<_>>().join(",");
     crate::telemetry::logs::check_filter(&filter)?;
     Ok(filter)
-}
-
-/// Detects an unescaped comma in a scope's pattern, which earlier releases accepted in flags.
-/// The parts cannot be a list of scopes, because every scope contains `=`.
-pub(super) fn is_one_scope(parts: &[String]) -> bool {
-    parts.len() > 1 && parts.iter().any(|part| !part.contains('='))
-}
-
-/// Detects an unescaped comma in a seed file's path, which earlier releases accepted in flags.
-/// A seed that follows a file in one flag therefore needs its port.
-pub(super) fn is_one_seed(parts: &[String]) -> bool {
-    parts.len() > 1 && parts[0].starts_with("file:") && parts.iter().any(|part| !part.contains(':'))
 }

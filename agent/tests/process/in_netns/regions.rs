@@ -113,7 +113,7 @@ impl Deployment {
 
     fn gateway(&self, region: usize, host: usize, others: &[usize]) -> AgentSpec {
         let host = &self.wan.nets[region].hosts()[host];
-        let flags = "--insecure --separate-regions --carry users --carry carts --held carts";
+        let flags = "--insecure --separate-regions --carry users --carry carts --replicated carts";
         let links = others.iter().map(|&to| format!("--link={}={}", NAMES[to], Wan::addr(to)));
         AgentSpec::new(WEFT, flags.split(' ').map(ToOwned::to_owned).chain(links))
             .with("--name", format!("{}-{}", NAMES[region], host.ip))

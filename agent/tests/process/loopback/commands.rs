@@ -18,7 +18,7 @@ use crate::support::{TIMEOUT, WEFT, loopback_agent, weft};
 
 /// Starts a ready agent that replicates `carts`.
 fn replica() -> Agent {
-    let agent = Agent::start(loopback_agent("a").with("--held", "carts"));
+    let agent = Agent::start(loopback_agent("a").with("--replicated", "carts"));
     wait_until("the agent is ready", TIMEOUT, || agent.get("/readyz").is_ok());
     agent
 }
@@ -440,9 +440,10 @@ fn terminal_output_escapes_values_and_piped_output_does_not() {
 #[ignore = "needs script"]
 fn terminal_output_escapes_text_from_the_agent() {
     let gates = json!([{"name": "joined", "open": false, "reason": ESCAPES}]);
-    let acks = json!({"enough": false, "by": [], "missing": [{"peer": ESCAPES, "live": true}]});
+    let acks = json!({"boot": 1, "seq": 1, "enough": false, "by": [],
+        "missing": [{"peer": ESCAPES, "live": true}]});
     let member = json!({"name": "a", "addr": "127.0.0.1:1", "region": "", "zone": "", "boot": 1,
-        "state": "alive", "self": true, "facts": {"note": ESCAPES}});
+        "state": "alive", "self": true, "round_trip_us": 0, "facts": {"note": ESCAPES}});
     for (command, status, response) in [
         ("status", 400, json!({"error": ESCAPES})),
         ("check", 503, json!({"schema": 1, "ok": false, "gates": gates})),

@@ -71,7 +71,7 @@ fn weft(agent: &Agent, args: &[&str]) -> (String, bool) {
 
 #[test]
 fn values_survive_the_loss_of_four_of_five_agents() {
-    let replica_spec = |name: &str| loopback_agent(name).with("--held", "carts");
+    let replica_spec = |name: &str| loopback_agent(name).with("--replicated", "carts");
     let first = Agent::start(replica_spec("first"));
     let seed = first.mesh().to_string();
     let others =
@@ -140,8 +140,8 @@ fn snapshots_preserve_values_when_all_agents_restart() {
     let spec = |index: usize| {
         let dir = dirs[index].path().to_str().expect("valid UTF-8");
         loopback_agent(["first", "second"][index])
-            .with("--held", "eu/carts")
-            .with("--held-dir", dir)
+            .with("--replicated", "eu/carts")
+            .with("--replicated-dir", dir)
     };
     let start_both = || {
         let first = Agent::start(spec(0));

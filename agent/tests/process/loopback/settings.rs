@@ -1,6 +1,7 @@
 //! Input forms of agent settings: encodings, lists, units, paths and misspelt variables.
 
 use std::fs::{self, File, Permissions};
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
@@ -55,6 +56,22 @@ impl Host {
     fn check(&self, contents: &str) -> Run {
         self.write("etc/weft.toml", contents);
         self.run(&["config", "check", "etc/weft.toml"], &[])
+    }
+
+    /// Runs an agent that should refuse to start. Its admin port is taken, so that it exits with
+    /// another code if it accepts the configuration.
+    fn agent(&self, flags: &[&str], variables: &[(&str, &str)]) -> Run {
+        let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let http = taken.local_addr().expect("an address").to_string();
+        let args = ["agent", "--bind", "127.0.0.1:0", "--http", &http];
+        self.run(&[&args, flags].concat(), variables)
+    }
+
+    /// Asserts that both `weft config check` and the agent refuse a configuration file.
+    #[track_caller]
+    fn refuses_file(&self, contents: &str, remedy: &str) {
+        self.check(contents).reports(EXIT_CONFIG, remedy);
+        self.agent(&["--config", "etc/weft.toml"], &[]).reports(EXIT_CONFIG, remedy);
     }
 }
 
@@ -133,11 +150,11 @@ fn settings_seed_file_joins_the_mesh_in_every_encoding() {
 fn settings_lists_split_at_commas_in_every_source() {
     let host = Host::new();
     let expected = r#"replicated = ["a", "b", "c,d"]"#;
-    host.print(&["--held", "a, b,", "--held", r"c\,d"]).prints(expected);
-    host.run(&["config", "print"], &[("WEFT_HELD", r"a, b,,c\,d")]).prints(expected);
-    host.write("string.toml", r"held = 'a, b,c\,d'");
+    host.print(&["--replicated", "a, b,", "--replicated", r"c\,d"]).prints(expected);
+    host.run(&["config", "print"], &[("WEFT_REPLICATED", r"a, b,,c\,d")]).prints(expected);
+    host.write("string.toml", r"replicated = 'a, b,c\,d'");
     host.print(&["-c", "string.toml"]).prints(expected);
-    host.print(&["--held", " ,"]).reports(EXIT_CONFIG, "--held: the list is empty");
+    host.print(&["--replicated", " ,"]).reports(EXIT_CONFIG, "--replicated: the list is empty");
 
     host.write("gateway.toml", GATEWAY);
     let flags = ["--carry=x,y", "--link=us=h:1, ap", "--seed=a:1,b:2", "--scope=x = us,y ="];
@@ -151,11 +168,17 @@ fn settings_lists_split_at_commas_in_every_source() {
 }
 
 #[test]
-fn settings_released_items_with_commas_keep_their_meaning() {
+fn settings_items_with_commas_need_an_escape_or_an_array() {
     let host = Host::new();
-    host.print(&["--scope", "x a,b* = us"]).prints(r#"["x a,b* = us"]"#);
-    host.print(&["--seed", "file:/a,b"]).prints(r#"["file:/a,b"]"#);
-    host.write("array.toml", "held = ['a,b']");
+    host.print(&["--scope", r"x a\,b* = us"]).prints(r#"["x a,b* = us"]"#);
+    host.print(&["--seed", r"file:/a\,b"]).prints(r#"["file:/a,b"]"#);
+    host.print(&["--seed", "file:/a,b:1"]).prints(r#"["file:/a", "b:1"]"#);
+    host.print(&["--seed", "file:/a", "--seed", "b"]).prints(r#"["file:/a", "b"]"#);
+    // Version 0.1.3 read each of these as one item.
+    for flag in ["--scope=x a,b* = us", "--scope=x a=1,b,c = us", "--seed=file:/a,b"] {
+        host.print(&[flag]).reports(EXIT_CONFIG, r"write \, for a comma");
+    }
+    host.write("array.toml", "replicated = ['a,b']");
     let run = host.print(&["-c", "array.toml"]);
     run.prints(r#"["a,b"]"#);
     run.reports(0, "\"a,b\" is one item");
@@ -165,9 +188,9 @@ fn settings_released_items_with_commas_keep_their_meaning() {
 fn settings_accept_common_spellings() {
     let host = Host::new();
     for (flag, expected) in [
-        ("--held-limit=512MB", "\"512MB\""),
-        ("--held-limit=512Mi", "\"512MiB\""),
-        ("--held-limit=1.5GiB", "\"1536MiB\""),
+        ("--replicated-limit=512MB", "\"512MB\""),
+        ("--replicated-limit=512Mi", "\"512MiB\""),
+        ("--replicated-limit=1.5GiB", "\"1536MiB\""),
         ("--source-lag=1h30m", "\"5400000ms\""),
         ("--source-lag=5min", "\"300000ms\""),
         ("--bind=:7946", "\"0.0.0.0:7946\""),
@@ -209,7 +232,7 @@ fn settings_link_addresses_are_validated() {
 fn settings_paths_are_relative_to_the_file_or_home() {
     let config = |prefix| {
         format!(
-            "key-file = '{prefix}key'\nlink-key-file = '{prefix}key'\nheld-dir = '{prefix}data'\n\
+            "key-file = '{prefix}key'\nlink-key-file = '{prefix}key'\nreplicated-dir = '{prefix}data'\n\
              http-token-file = '{prefix}key'\nseed = ['file:{prefix}seeds']"
         )
     };
@@ -224,27 +247,113 @@ fn settings_paths_are_relative_to_the_file_or_home() {
     }
     let host = Host::new();
     host.write("home/weft.toml", "");
-    let run = host.print(&["--config=~/weft.toml", "--held-dir=~/data", "--key-file=key"]);
+    let run = host.print(&["--config=~/weft.toml", "--replicated-dir=~/data", "--key-file=key"]);
     run.prints(&format!("{:?}", host.path("home/data")));
     run.prints("key-file = \"key\"");
-    host.print(&["--held-dir=~ann/data"]).reports(EXIT_CONFIG, "~USER");
+    host.print(&["--replicated-dir=~ann/data"]).reports(EXIT_CONFIG, "~USER");
 }
 
 #[test]
-fn settings_paths_in_the_working_directory_keep_working() {
-    let host = Host::new();
-    host.write("key", key());
-    host.check("key-file = 'key'").reports(0, "using key in the working directory");
-    host.write("key", "not a key");
-    host.write("etc/key", key());
-    host.check("key-file = 'key'").reports(0, "etc/key, not key in the working directory");
-
-    for (given, other) in [("data", "etc/data"), ("~/data", "home/data")] {
-        host.write(&format!("{given}/carts.held"), "");
-        host.write(&format!("{other}/other"), "");
-        host.check(&format!("held-dir = '{given}'")).reports(0, "in the working directory");
-        host.print(&["-c", "etc/weft.toml"]).prints(&format!("replicated-dir = \"{given}\""));
+fn settings_files_only_in_the_working_directory_are_refused() {
+    for (setting, contents) in [("key-file = 'a'", key()), ("seed = ['file:a']", "b:1".into())] {
+        let host = Host::new();
+        host.write("a", &contents);
+        host.refuses_file(setting, "move it, or set an absolute path");
+        host.write("etc/a", &contents);
+        host.check(setting).is_quiet();
     }
+}
+
+#[test]
+fn settings_snapshots_in_the_working_directory_are_refused() {
+    for (given, intended) in [("data", "etc/data"), ("~/data", "home/data")] {
+        let host = Host::new();
+        let setting = format!("replicated-dir = '{given}'");
+        let remedy = format!("{} exists; move it, or set an absolute", host.path(given).display());
+        host.write(&format!("{given}/carts.held"), "");
+        host.refuses_file(&setting, &remedy);
+        assert!(!host.path(intended).exists(), "a refusal creates nothing");
+        // Version 0.1.3 preferred the working directory, so its snapshots are the newer ones.
+        host.write(&format!("{intended}/carts.held"), "");
+        host.refuses_file(&setting, &remedy);
+
+        host.check(&format!("replicated-dir = {:?}", host.path(given))).is_quiet();
+        fs::remove_dir_all(host.path(intended)).unwrap();
+        fs::rename(host.path(given), host.path(intended)).unwrap();
+        host.check(&setting).is_quiet();
+    }
+}
+
+#[test]
+fn settings_other_state_only_in_the_working_directory_is_refused() {
+    for (key, file) in [
+        ("replicated-dir", "cdn.sink"),
+        ("replicated-dir", "sinks.roster"),
+        ("replicated-dir", "gateway.state"),
+        ("replicated-dir", "sources-v1-2c185e2bd8306cea"),
+        #[cfg(feature = "strong")]
+        ("name = 'a'\nvoters = ['a']\nstrong-dir", "voter.redb"),
+    ] {
+        let host = Host::new();
+        let setting = format!("{key} = 'data'");
+        host.write(&format!("data/{file}"), "");
+        host.write("etc/data/notes.txt", "");
+        host.refuses_file(&setting, "move it, or set an absolute path");
+        host.write(&format!("etc/data/{file}"), "");
+        assert_eq!(host.check(&setting).code, Some(0), "{file}");
+    }
+}
+
+#[test]
+fn settings_snapshot_directory_only_in_the_working_directory_is_refused() {
+    let host = Host::new();
+    let setting = "replicated-dir = 'data'";
+    // It may be a volume that outlives the directory of the file.
+    fs::create_dir(host.path("data")).unwrap();
+    host.refuses_file(setting, "move it, or set an absolute path");
+    host.write("weft.toml", setting);
+    host.run(&["config", "check", "./weft.toml"], &[]).is_quiet();
+    fs::create_dir(host.path("etc/data")).unwrap();
+    host.check(setting).is_quiet();
+}
+
+#[test]
+fn settings_removed_are_refused_in_every_source() {
+    let host = Host::new();
+    host.write("empty.toml", "");
+    for (key, value, successor) in [
+        ("held", "'carts'", Some("replicated")),
+        ("held-dir", "'data'", Some("replicated-dir")),
+        ("held-limit", "'2MiB'", Some("replicated-limit")),
+        ("resp-regions-upgraded", "true", None),
+    ] {
+        let remedy = |name: Option<String>| match name {
+            Some(name) => format!("use {name} instead"),
+            None => "remove it".to_owned(),
+        };
+        let flag = |key: &str| format!("--{key}");
+        let variable = |key: &str| format!("WEFT_{}", key.to_uppercase().replace('-', "_"));
+        host.refuses_file(&format!("{key} = {value}"), &remedy(successor.map(str::to_owned)));
+
+        let value = value.trim_matches('\'');
+        let argument = format!("--{key}={value}");
+        for run in [host.print(&[&argument]), host.agent(&[&argument], &[])] {
+            run.reports(EXIT_CONFIG, &remedy(successor.map(flag)));
+        }
+
+        let name = variable(key);
+        let variables = [(name.as_str(), value)];
+        let check = host.run(&["config", "check", "empty.toml"], &variables);
+        for run in [check, host.agent(&[], &variables)] {
+            run.reports(EXIT_CONFIG, &remedy(successor.map(variable)));
+        }
+        // An empty variable counts as unset.
+        host.run(&["config", "print"], &[(&name, "")]).is_quiet();
+    }
+    let print = |name| host.run(&["config", "print"], &[(name, "x")]);
+    print("WEFT_HELD_DIRECTORY").reports(EXIT_CONFIG, "WEFT_REPLICATED_DIR");
+    // Kubernetes sets this for a service named `weft-held`.
+    print("WEFT_HELD_SERVICE_HOST").is_quiet();
 }
 
 #[test]
@@ -261,7 +370,7 @@ fn settings_check_reports_unusable_seed_files_and_directories() {
 
     std::os::unix::fs::symlink("missing", host.path("etc/dangling")).unwrap();
     for directory in ["seeds", "seeds/below", "dangling"] {
-        host.check(&format!("held-dir = '{directory}'"))
+        host.check(&format!("replicated-dir = '{directory}'"))
             .reports(EXIT_CONFIG, "cannot write snapshots");
     }
 }
@@ -290,8 +399,9 @@ fn settings_unknown_variables_are_reported() {
 fn settings_errors_repeat_neither_long_input_nor_secrets() {
     let host = Host::new();
     let long = "x".repeat(100_000);
-    let texts = ["bind", "log", "log-format", "horizon", "held-limit", "key-file", "held-dir"];
-    let lists = ["seed", "link", "scope", "held"].map(|key| format!("{key} = ['{long}']"));
+    let texts =
+        ["bind", "log", "log-format", "horizon", "replicated-limit", "key-file", "replicated-dir"];
+    let lists = ["seed", "link", "scope", "replicated"].map(|key| format!("{key} = ['{long}']"));
     let files = texts.map(|key| format!("{key} = '{long}'")).into_iter().chain(lists);
     for file in files.chain([format!("{long} = 1")]) {
         let run = host.check(&file);

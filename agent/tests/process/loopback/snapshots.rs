@@ -20,8 +20,8 @@ fn replica(dir: &Path) -> AgentSpec {
 }
 
 fn replica_with_binary(binary: &str, dir: &Path) -> AgentSpec {
-    let args = ["--cluster", "shop", "--bind", "127.0.0.1:0", "--held", "users"];
-    AgentSpec::new(binary, args).with("--held-dir", dir.display())
+    let args = ["--cluster", "shop", "--bind", "127.0.0.1:0", "--replicated", "users"];
+    AgentSpec::new(binary, args).with("--replicated-dir", dir.display())
 }
 
 fn start_ready(spec: AgentSpec) -> Agent {

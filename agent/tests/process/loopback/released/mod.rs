@@ -1,10 +1,8 @@
-//! Commands, flags, settings, routes and configuration files of each release still work.
+//! The stored data and configuration files of each release still work.
 //!
 //! The fixtures are in `tests/compat`. Some need every default feature of the agent.
 
 mod gateway;
-#[cfg(feature = "strong")]
-mod outputs;
 pub(super) mod redis_contents;
 mod redis_server;
 mod replicas;
@@ -15,7 +13,6 @@ mod sinks;
 #[cfg(feature = "strong")]
 mod voters;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,25 +24,9 @@ use crate::agents::{Agent, AgentSpec};
 use crate::support::{TIMEOUT, WEFT, loopback_agent, weft};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/compat");
-const RELEASES: &[&str] = &[
-    "b31bfee",
-    #[cfg(all(feature = "brokers", feature = "strong"))]
-    "fc357ba",
-    #[cfg(all(feature = "brokers", feature = "strong"))]
-    "03dc0ac",
-    #[cfg(all(feature = "brokers", feature = "strong"))]
-    "714bcfd",
-];
 
 fn fixture(release: &str, name: &str) -> String {
     fs::read_to_string(Path::new(FIXTURES).join(release).join(name)).expect("the fixture exists")
-}
-
-/// Returns the distinct lines of a fixture in these releases, in their order.
-fn released_lines(releases: &[&str], name: &str) -> Vec<String> {
-    let text: String = releases.iter().map(|release| fixture(release, name)).collect();
-    let mut seen = BTreeSet::new();
-    text.lines().filter(|&line| seen.insert(line)).map(str::to_owned).collect()
 }
 
 /// Returns what a release responded when it wrote its files.
@@ -100,35 +81,28 @@ fn config(directory: &TempDir, args: &[&str], variables: &[(String, String)]) ->
     String::from_utf8(output.stdout).expect("valid UTF-8")
 }
 
-#[test]
-fn released_commands_and_flags_are_accepted() {
-    // `--help` keeps the command from running. A flag that takes a value reports it as missing.
-    let is_known = |line: &str| {
-        let args: Vec<_> = line.split(' ').chain(["--help"]).collect();
-        let output = weft(&args);
-        let error = String::from_utf8_lossy(&output.stderr);
-        output.status.success() || error.contains("a value is required for")
+/// Asserts that the `weft.toml` of a release is refused with this message.
+fn assert_settings_are_refused(release: &str, message: &str) {
+    let directory = copy_of(release);
+    let output = weft(&["config", "check", &directory.path().join("weft.toml").to_string_lossy()]);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(78) && error.contains(message), "{output:?}");
+}
+
+/// Applies the remedies that the errors about removed settings name.
+fn upgraded(settings: &str) -> String {
+    let upgrade = |line: &str| match line.strip_prefix("held") {
+        Some(rest) => format!("replicated{rest}\n"),
+        None if line.starts_with("resp-regions-upgraded") => String::new(),
+        None => format!("{line}\n"),
     };
-    assert!(!is_known("agent --no-such-flag") && !is_known("no-such-command"));
-    // One help page covers most flags of a command, which saves hundreds of processes.
-    let mut pages = BTreeMap::new();
-    let mut is_in_help = |line: &str| {
-        let (command, flag) = line.split_at(line.find(" -").unwrap_or(line.len()));
-        let args: Vec<_> = command.split(' ').chain(["--help"]).collect();
-        let page = pages.entry(command.to_owned()).or_insert_with(|| weft(&args).stdout);
-        let page = String::from_utf8_lossy(page);
-        // Descriptions are indented further than the flags that they describe.
-        let rows = page.lines().filter(|row| row.starts_with("  -") || row.starts_with("      --"));
-        rows.flat_map(|row| row.split_whitespace().take(2))
-            .any(|word| word.trim_end_matches(',') == flag.trim())
-    };
-    let mut missing = released_lines(RELEASES, "commands.txt");
-    missing.retain(|line| !is_in_help(line) && !is_known(line));
-    assert!(missing.is_empty(), "{missing:?}");
+    settings.lines().map(upgrade).collect()
 }
 
 #[test]
-fn released_settings_of_b31bfee_work() {
+fn released_settings_of_b31bfee_work_under_their_current_names() {
+    let message = "weft.toml:15: the setting held was removed; use replicated instead";
+    assert_settings_are_refused("b31bfee", message);
     assert_settings_work_in_every_source("b31bfee", "config-print.txt", 27);
 }
 
@@ -146,12 +120,14 @@ fn released_settings_of_fc357ba_work() {
 }
 
 #[test]
-fn released_settings_of_714bcfd_work() {
-    assert_settings_work_in_every_source("714bcfd", "config-print.toml", 2);
+fn released_settings_of_714bcfd_work_without_the_removed_one() {
+    let message = "weft.toml:2: the setting resp-regions-upgraded is no longer needed; remove it";
+    assert_settings_are_refused("714bcfd", message);
+    assert_settings_work_in_every_source("714bcfd", "config-print.toml", 1);
 }
 
-/// Gives the `count` settings of a release's `weft.toml` as a file, as variables and as flags, and
-/// compares the output with the fixture `printed`.
+/// Gives the `count` settings of a release's [`upgraded`] `weft.toml` as a file, as variables and as
+/// flags, and compares the output with the fixture `printed`.
 fn assert_settings_work_in_every_source(release: &str, printed: &str, count: usize) {
     // Only a file can have tables, which follow the settings after an empty line.
     let without_tables = |text: String| match text.split_once("\n\n") {
@@ -159,9 +135,11 @@ fn assert_settings_work_in_every_source(release: &str, printed: &str, count: usi
         None => text,
     };
     let directory = copy_of(release);
+    let file = upgraded(&fixture(release, "weft.toml"));
+    fs::write(directory.path().join("weft.toml"), &file).expect("the copy is writable");
     config(&directory, &["check", "weft.toml"], &[]);
     let from_file = without_tables(config(&directory, &["print", "--config", "weft.toml"], &[]));
-    let released = without_tables(fixture(release, printed));
+    let released = without_tables(upgraded(&fixture(release, printed)));
     for line in released.lines() {
         assert!(
             from_file.lines().any(|current| current == line) || line.starts_with('#'),
@@ -170,7 +148,7 @@ fn assert_settings_work_in_every_source(release: &str, printed: &str, count: usi
     }
 
     let (mut variables, mut flags) = (Vec::new(), vec!["print".to_owned()]);
-    let settings = without_tables(fixture(release, "weft.toml"));
+    let settings = without_tables(file);
     for (key, value) in settings.lines().filter_map(|line| line.split_once(" = ")) {
         let mut values: Vec<_> = value.split('"').skip(1).step_by(2).collect();
         if values.is_empty() {
@@ -206,32 +184,12 @@ fn released_secret_variables_are_read() {
 }
 
 #[test]
-fn released_routes_and_query_parameters_exist() {
-    let agent = Agent::start(loopback_agent("a"));
-    // Each request is invalid on purpose. Only a missing route or parameter matters.
-    let error = |method, target: &str| {
-        agent.request(method, target, "").err().map(|error| error.to_string()).unwrap_or_default()
-    };
-    let is_missing = |error: &str| error.contains(": 404: ") || error.contains(": 405: ");
-    assert!(is_missing(&error("GET", "/v1/none")) && is_missing(&error("POST", "/v1/status")));
-    for line in &released_lines(RELEASES, "routes.txt") {
-        let words: Vec<_> = line.split(' ').collect();
-        let rejection = error(words[0], &format!("{}?unknown=1", words[1]));
-        assert!(!is_missing(&rejection), "{rejection}");
-        // The rejection of an unknown parameter lists the known ones.
-        assert!(
-            words[2..].iter().all(|name| rejection.contains(&format!("`{name}`"))),
-            "{rejection}"
-        );
-    }
-}
-
-#[test]
 fn released_snapshot_and_keys_are_loaded_by_an_agent() {
     let directory = copy_of("b31bfee");
     let path = |name| directory.path().join(name).display().to_string();
-    let spec = loopback_agent("a").with("--cluster", "shop").with("--held", "carts");
-    let spec = spec.with("--held-dir", path("held-dir")).with("--key-file", path("mesh-keys.txt"));
+    let spec = loopback_agent("a").with("--cluster", "shop").with("--replicated", "carts");
+    let spec =
+        spec.with("--replicated-dir", path("held-dir")).with("--key-file", path("mesh-keys.txt"));
     let agent = Agent::start(spec);
     wait_until("the agent is ready", TIMEOUT, || agent.get("/readyz").is_ok());
     let address = agent.http().to_string();

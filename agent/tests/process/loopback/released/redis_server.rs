@@ -1,6 +1,6 @@
-//! The Redis commands, databases, `DUMP` payloads and users file of each release still work.
+//! The Redis databases, `DUMP` payloads and users file of each release still work.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use redis::{Commands as _, Connection};
 use serde_json::json;
@@ -8,7 +8,7 @@ use weft_test_support::wait_until;
 
 use super::redis_contents::{assert_contents, describe, fields, list};
 use super::replicas::dump;
-use super::{copy_of, recorded, released_lines, restore, unpack};
+use super::{copy_of, recorded, restore, unpack};
 use crate::agents::Agent;
 use crate::loopback::resp::{connect, query, run, wait_for_leader};
 use crate::support::{TIMEOUT, loopback_agent};
@@ -68,28 +68,6 @@ fn released_redis_databases_and_users_are_loaded() {
     for login in ["AUTH reader old", "AUTH retired example-retired"] {
         assert_eq!(query::<()>(redis, login).unwrap_err().code(), Some("WRONGPASS"), "{login}");
     }
-}
-
-#[test]
-fn released_redis_commands_parameters_and_info_fields_exist() {
-    let copy = copy_of("fc357ba");
-    let agent = restore(
-        "fc357ba",
-        loopback_agent("a").with("--resp", "127.0.0.1:0"),
-        &copy.path().join("replicated-dir"),
-    );
-    let redis = &mut connect(&agent);
-    let commands: Vec<String> = run(redis, "COMMAND LIST");
-    let parameters: BTreeMap<String, String> = run(redis, "CONFIG GET *");
-    let info: String = run(redis, "INFO");
-    let fields = info.lines().filter_map(|line| line.split_once(':'));
-
-    let mut current = BTreeSet::from_iter(commands.iter().map(|name| format!("command {name}")));
-    current.extend(parameters.keys().map(|name| format!("config {name}")));
-    current.extend(fields.map(|(name, _)| format!("info {name}")));
-    let mut missing = released_lines(&["fc357ba", "03dc0ac", "714bcfd"], "redis-names.txt");
-    missing.retain(|name| !current.contains(name));
-    assert!(missing.is_empty(), "{missing:?}");
 }
 
 #[test]

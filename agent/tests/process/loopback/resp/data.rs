@@ -81,7 +81,7 @@ fn resp_clients_share_values_and_invalidations_with_an_embedded_peer() {
 fn resp_snapshots_restore_every_type_after_a_restart() {
     const DEADLINE_MS: u64 = 4_102_444_800_000;
     let dir = tempfile::tempdir().unwrap();
-    let spec = resp_agent("a").with("--held-dir", dir.path().display());
+    let spec = resp_agent("a").with("--replicated-dir", dir.path().display());
     let agent = start_one(spec.clone());
     let mut client = connect(&agent);
     for command in [
