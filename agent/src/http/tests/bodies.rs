@@ -35,6 +35,17 @@ async fn send(router: &Router, path: &str, body: impl Into<Body>) -> (u16, Strin
     (status, String::from_utf8(body.into()).unwrap())
 }
 
+/// Returns the routes of this build that take a JSON body.
+fn paths_with_a_body() -> Vec<String> {
+    let document: Value = serde_json::from_str(include_str!("../../../openapi.json")).unwrap();
+    let paths = document["paths"].as_object().unwrap();
+    let with_body = paths.iter().filter(|(_, methods)| methods["post"]["requestBody"].is_object());
+    let mut paths = Vec::from_iter(with_body.map(|(path, _)| path.clone()));
+    paths.retain(|path| cfg!(feature = "strong") || !path.starts_with("/v1/strong/"));
+    assert!(paths.iter().any(|path| path == "/v1/invalidate"), "{paths:?}");
+    paths
+}
+
 /// A body that never arrives.
 struct Stalled;
 
@@ -56,11 +67,10 @@ impl ChunkSource for Endless {
 #[tokio::test]
 async fn json_body_in_any_text_encoding_is_decoded_on_every_route() {
     let router = router(admin().await);
-    let routes = include_str!("../../../../tests/compat/b31bfee/routes.txt");
     // Each of these is rejected, with a message that shows that the body was parsed.
     let text = "{\r\n\"cl\u{e9}\": 1\r\n}\r\n";
     let with_bom = format!("\u{feff}{text}");
-    for path in routes.lines().filter_map(|line| line.strip_prefix("POST ")) {
+    for path in &paths_with_a_body() {
         let expected = send(&router, path, text).await;
         assert_eq!(expected.0, 422, "{path}: {expected:?}");
         let utf16_le = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();

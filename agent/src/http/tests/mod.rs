@@ -4,7 +4,6 @@ mod access;
 mod bodies;
 mod client_caches;
 mod loop_failure;
-mod released;
 mod sessions;
 mod watch;
 
