@@ -176,9 +176,6 @@ async fn save_and_leave(
             }
             // Other peers' writes kept arriving until the leave was complete.
             namespaces.save(Duration::MAX).await;
-            if report.is_some() {
-                namespaces.compact().await;
-            }
         };
         // After a timeout, `Namespaces::unsaved` names the namespaces that remain.
         let _ = timeout_at(deadline, save_rest).await;

@@ -263,14 +263,6 @@ impl Namespaces {
         }
     }
 
-    /// After a [`save`](Self::save) of the stopped mesh, leaves files that an earlier release can
-    /// restore.
-    pub(crate) async fn compact(&self) {
-        for file in self.files() {
-            file.compact().await;
-        }
-    }
-
     /// Returns the state of each snapshot file.
     pub(in crate::http) fn snapshots(&self) -> Vec<SnapshotStatus> {
         let status = |Namespace { replica, file, .. }: &Namespace| {

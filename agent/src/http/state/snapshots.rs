@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
-use tracing::{error, info, warn};
+use tracing::{error, info};
 use weft::replicated::{Checkpoint, ReplicatedError, Snapshot};
 
 use crate::http::types::SnapshotStatus;
@@ -114,16 +114,6 @@ impl SnapshotFile {
                 }
             }
             Err(problem) => self.record_failure(problem.to_string()),
-        }
-    }
-
-    /// The values must no longer change. A failure loses nothing, because the file stays as it is.
-    pub(super) async fn compact(&self) {
-        let Some(snapshot) = self.state().snapshot.clone() else { return };
-        let path = self.path.clone();
-        if let Ok(Err(problem)) = tokio::task::spawn_blocking(move || snapshot.compact(path)).await
-        {
-            warn!(namespace = self.namespace, %problem, "cannot compact replica snapshot");
         }
     }
 
