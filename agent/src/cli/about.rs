@@ -24,7 +24,7 @@ pub(super) struct VersionArgs {}
 
 /// Print a shell completion script.
 #[derive(Debug, Args)]
-#[command(alias = "completion", after_long_help = format!(
+#[command(after_long_help = format!(
     "Examples:
   source <(weft completions bash)
   weft completions zsh > ~/.zfunc/_weft

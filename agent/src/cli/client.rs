@@ -289,10 +289,10 @@ impl Client {
         }
     }
 
-    /// Sends a `POST` without a body, and also returns error responses. An older agent that lacks
-    /// the route could close the connection while a body is still being written.
+    /// Sends a `POST` without a body, and fails on an error response.
     pub(super) fn post_empty(&self, path: &str) -> Result<ApiResponse, Failure> {
-        self.read_response(self.prepare(self.http.post(self.url(path)?)).send(&[][..]))
+        let result = self.prepare(self.http.post(self.url(path)?)).send(&[][..]);
+        check_response(self.read_response(result)?)
     }
 
     /// Sends a `GET` and returns the response body as a stream.
@@ -397,14 +397,7 @@ pub(super) fn check_response(response: ApiResponse) -> Result<ApiResponse, Failu
         let reason =
             response.read::<ErrorBody>().map_or_else(|_| document.to_string(), |e| e.error);
         let reason = printable(&reason);
-        let hint = match *status {
-            UNAUTHORIZED => "; pass --token-file",
-            // This is the whole message of release `b31bfee`.
-            _ if reason == "no such path" => {
-                "; the agent is older than this command, so upgrade it"
-            }
-            _ => "",
-        };
+        let hint = if *status == UNAUTHORIZED { "; pass --token-file" } else { "" };
         return Err(Failure::new(AGENT, format!("the agent returned {status}: {reason}{hint}")));
     }
     match document.get("schema").and_then(Value::as_u64) {

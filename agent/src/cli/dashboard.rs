@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
-use super::client::{ConnectionArgs, check_response, split_prefix};
-use super::exit::{AGENT, EXIT_CODES_HELP, Failure};
+use super::client::{ConnectionArgs, split_prefix};
+use super::exit::{EXIT_CODES_HELP, Failure};
 use super::output::{self, Format};
 use crate::http::Origin;
 use crate::http::types::{CodeResponse, SCHEMA};
@@ -38,14 +38,7 @@ pub(super) struct DashboardArgs {
 pub(super) fn run(args: &DashboardArgs) -> Result<ExitCode, Failure> {
     let client = args.connection.client()?;
     let response = client.post_empty("/v1/sessions/codes")?;
-    if response.status == 404 {
-        let message = format!(
-            "{} has no dashboard; check the path in --agent, or upgrade the agent",
-            client.base()
-        );
-        return Err(Failure::new(AGENT, message));
-    }
-    let CodeResponse { code, expires_in_ms, .. } = check_response(response)?.read()?;
+    let CodeResponse { code, expires_in_ms, .. } = response.read()?;
     let url = sign_in_url(args.public_url.as_deref().unwrap_or_else(|| client.base()), &code);
     let format = args.connection.client.output;
     match format {

@@ -79,8 +79,8 @@ mod tests {
     #[test]
     fn members_render_as_a_table() {
         let json = r#"{"schema":1,"later":true,"members":[
-            {"name":"a","addr":"127.0.0.1:7946","region":"eu","zone":"","boot":3,"state":"alive","self":true},
-            {"name":"bb","addr":"127.0.0.1:7947","region":"eu","zone":"z","boot":12,"state":"suspect","self":false,"round_trip_us":1250}]}"#;
+            {"name":"a","addr":"127.0.0.1:7946","region":"eu","zone":"","boot":3,"state":"alive","self":true,"round_trip_us":0,"facts":{}},
+            {"name":"bb","addr":"127.0.0.1:7947","region":"eu","zone":"z","boot":12,"state":"suspect","self":false,"round_trip_us":1250,"facts":{}}]}"#;
         let members: Members = serde_json::from_str(json).expect("valid");
         assert_eq!(
             table(&members),

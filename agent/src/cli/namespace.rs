@@ -41,7 +41,7 @@ pub(super) fn default_warning() -> String {
 }
 
 /// Warns about each namespace that no peer uses. Errors are ignored, because the command has
-/// succeeded and an older agent lacks the route.
+/// succeeded.
 pub(super) fn warn_if_unused(client: &Client, namespaces: &[String]) {
     let start = Instant::now();
     for name in namespaces {

@@ -53,22 +53,20 @@ fn cli_reference_is_current() {
     assert_block_current(PAGE, "commands", &Vec::from_iter(blocks).join("\n\n"));
 }
 
-/// Unlike the manual, this list has the hidden commands and flags, and every alias.
+/// Lists what the manual documents, including the alias `--http`, which its flag's help names.
 #[test]
 fn surface_reference_is_current() {
     fn list(command: &Command, path: &str, lines: &mut BTreeSet<String>) {
-        for arg in command.get_arguments() {
+        for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
             let longs = arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default());
-            let shorts =
-                arg.get_short().into_iter().chain(arg.get_all_short_aliases().unwrap_or_default());
             lines.extend(longs.map(|long| format!("{path} --{long}\n")));
-            lines.extend(shorts.map(|short| format!("{path} -{short}\n")));
+            lines.extend(arg.get_short().map(|short| format!("{path} -{short}\n")));
             lines.extend(arg.is_positional().then(|| format!("{path} <{}>\n", arg.get_id())));
         }
-        for child in command.get_subcommands() {
-            let names = [child.get_name()].into_iter().chain(child.get_all_aliases());
-            lines.extend(names.map(|name| format!("{path} {name}\n")));
-            list(child, &format!("{path} {}", child.get_name()), lines);
+        for child in command.get_subcommands().filter(|child| !child.is_hide_set()) {
+            let path = format!("{path} {}", child.get_name());
+            lines.insert(format!("{path}\n"));
+            list(child, &path, lines);
         }
     }
     let mut lines = BTreeSet::new();

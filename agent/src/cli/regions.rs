@@ -125,9 +125,9 @@ fn table(document: &RegionsDocument) -> String {
     rows(&document.regions)
 }
 
-/// Renders the traffic after an empty line, or nothing if the agent reports none.
+/// Renders the traffic after an empty line, or nothing if there are no regions.
 fn traffic_table(document: &RegionsDocument) -> String {
-    if document.regions.iter().all(|row| row.traffic.is_none()) {
+    if document.regions.is_empty() {
         return String::new();
     }
     let mut table = Table::new([
@@ -139,7 +139,7 @@ fn traffic_table(document: &RegionsDocument) -> String {
         ("POSSIBLE REPEATS", Align::Right),
     ]);
     for row in &document.regions {
-        let traffic = row.traffic.unwrap_or_default();
+        let traffic = row.traffic;
         table.row([
             row.region.clone(),
             traffic.invalidations_sent.to_string(),
@@ -183,11 +183,13 @@ mod tests {
 
     #[test]
     fn regions_render_as_a_table() {
-        let json = r#"{"schema":1,"later":true,"regions":[
-            {"region":"ap","gateways":0,"age_ms":null,"paused":false},
-            {"region":"sa","gateways":0,"age_ms":2500,"via":"us","paused":false},
-            {"region":"us","gateways":2,"age_ms":1250,"paused":true}]}"#;
-        let regions: RegionsDocument = serde_json::from_str(json).expect("valid");
+        let json = r#"{"schema":1,"later":true,"carried":[],"regions":[
+            {"region":"ap","gateways":0,"age_ms":null,"paused":false,"traffic":TRAFFIC},
+            {"region":"sa","gateways":0,"age_ms":2500,"via":"us","paused":false,"traffic":TRAFFIC},
+            {"region":"us","gateways":2,"age_ms":1250,"paused":true,"traffic":TRAFFIC}]}"#;
+        let traffic = serde_json::json!(weft::status::RegionTraffic::default());
+        let json = json.replace("TRAFFIC", &traffic.to_string());
+        let regions: RegionsDocument = serde_json::from_str(&json).expect("valid");
         assert_eq!(
             table(&regions),
             "\

@@ -211,8 +211,7 @@ fn horizon(status: &StatusDocument) -> String {
     let late = horizon.age_ms.is_none_or(|age| age >= HORIZON_LATE_MS);
     let waiting_for = horizon.held_back_by.as_ref().filter(|_| late);
     let waiting_for = waiting_for.map(|peer| format!(", waits for {peer}")).unwrap_or_default();
-    let policy = if horizon.policy.is_empty() { "unknown" } else { &horizon.policy };
-    format!("{age} ({policy}{coverage}{waiting_for})")
+    format!("{age} ({}{coverage}{waiting_for})", horizon.policy)
 }
 
 /// Describes a link to another region: its connections, its lag, and whether this gateway imports.
@@ -273,10 +272,12 @@ fn streams(status: &StatusDocument) -> Table<8> {
 }
 
 fn stream_state(stream: &Stream) -> String {
-    // Older agents report only whether the peer is alive.
-    let known = matches!(stream.state.as_str(), "down" | "left" | "restarted");
-    let state = if known { stream.state.as_str() } else { "gone" };
-    let state = if stream.alive { "alive" } else { state };
+    let state = match stream.state.as_str() {
+        _ if stream.alive => "alive",
+        // The origin is not a live member, but its stream has not been closed.
+        "open" => "gone",
+        state => state,
+    };
     if stream.ended { format!("{state}, ended") } else { state.to_owned() }
 }
 
@@ -293,20 +294,26 @@ mod tests {
     #[test]
     fn status_renders_as_text() {
         let json = r#"{"schema":1,"version":"9.9.9","name":"a","cluster":"c","addr":"127.0.0.1:7946","boot":1,
-            "region":"eu","zone":"","insecure":false,"multicast":"off","uptime_ms":61234,"ready":false,
+            "region":"eu","zone":"","insecure":false,"encryption":"off","keys":[],"multicast":"off","uptime_ms":61234,"ready":false,
             "gates":[{"name":"joined","open":true},{"name":"caught-up","open":false,"reason":"5 records missing"}],
             "head":10,"members_alive":2,"queue":{"records":0,"capacity":65536},
             "horizon":{"age_ms":6042,"policy":"strict","among_reachable":false,"held_back_by":"c"},
-            "gateway":"10.1.0.1:7990","links":[{"region":"us","connections":2,"imports":true,"age_ms":412,"carries_others":true},{"region":"ap","connections":0,"imports":false,"trouble":"no route"},{"region":"sa","connections":1,"imports":false,"paused":true}],
-            "streams":[{"peer":"b","boot":7,"applied":95,"head":100,"missing":5,"floor":1,"log_bytes":4096,"alive":true},
+            "gateway":"10.1.0.1:7990","links":[
+                {"region":"us","connections":2,"imports":true,"age_ms":412,"carries_others":true,"paused":false,
+                 "traffic":{"invalidations_sent":0,"invalidations_received":0,"values_sent":0,"values_received":0,"possible_repeats":0}},
+                {"region":"ap","connections":0,"imports":false,"trouble":"no route","carries_others":false,"paused":false,
+                 "traffic":{"invalidations_sent":0,"invalidations_received":0,"values_sent":0,"values_received":0,"possible_repeats":0}},
+                {"region":"sa","connections":1,"imports":false,"carries_others":false,"paused":true,
+                 "traffic":{"invalidations_sent":0,"invalidations_received":0,"values_sent":0,"values_received":0,"possible_repeats":0}}],
+            "streams":[{"peer":"b","boot":7,"applied":95,"head":100,"missing":5,"floor":1,"log_bytes":4096,"alive":true,"state":"open","sealed":false},
                        {"peer":"c","boot":3,"applied":9,"head":9,"missing":0,"floor":1,"log_bytes":0,"alive":false,"state":"left","sealed":true}],
             "flushes":{"away":0,"gone_shards":2,"joined":1},
             "socket":{"recv_buffer_asked_bytes":8,"recv_buffer_granted_bytes":4,"send_buffer_asked_bytes":2,
-                      "send_buffer_granted_bytes":2,"kernel_drops":0},
-            "snapshots":[{"namespace":"carts","unsaved":true,"age_ms":61234,"failures":1,"error":"disk full"},
-                         {"namespace":"users","unsaved":false,"age_ms":1234,"failures":0,"error":null}],
+                      "send_buffer_granted_bytes":2,"kernel_drops":0,"packet_bytes":1200},
+            "snapshots":[{"namespace":"carts","unsaved":true,"empty":false,"age_ms":61234,"failures":1,"error":"disk full"},
+                         {"namespace":"users","unsaved":false,"empty":false,"age_ms":1234,"failures":0,"error":null}],
             "resp":{"listen":["127.0.0.1:6380","unix:/run/r"],"connections":4,"keys":12,"leader":"a","is_leader":true,"agents":2},
-            "warnings":["small receive buffer"]}"#;
+            "warnings":["small receive buffer"],"findings":[]}"#;
         let status: StatusDocument = serde_json::from_str(json).expect("valid");
         assert_eq!(
             render(&status),

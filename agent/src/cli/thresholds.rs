@@ -9,17 +9,12 @@ use weft::status::Severity;
 use weft::text::duration;
 
 use super::client::{Client, check_response};
-use super::exit::{AGENT, Failure};
+use super::exit::Failure;
 use crate::http::types::{Gate, StatusDocument, VerdictDocument};
-
-/// The HTTP status from an agent that is older than `/health`.
-const NOT_FOUND: u16 = 404;
 
 #[derive(Debug, Args)]
 pub(super) struct ThresholdArgs {
     /// Also require the verdict 'healthy': no peer is suspect or down, and no link is disconnected
-    ///
-    /// Exits 4 if the agent's release has no verdict.
     #[arg(long, help_heading = "Thresholds")]
     healthy: bool,
     /// Also require at least this many live peers, including the agent
@@ -68,10 +63,6 @@ impl ThresholdArgs {
 
 fn healthy(client: &Client) -> Result<Gate, Failure> {
     let response = client.get_any("/health")?;
-    if response.status == NOT_FOUND {
-        let problem = "this agent is too old for --healthy; upgrade it, or use --min-members";
-        return Err(Failure::new(AGENT, problem));
-    }
     // An unhealthy agent responds with an error status and a verdict.
     let has_verdict = response.document.get("status").is_some();
     let response = if has_verdict { response } else { check_response(response)? };

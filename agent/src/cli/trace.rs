@@ -157,8 +157,7 @@ fn problem(lane: &LaneRow) -> Option<(&'static str, &'static str)> {
 
 /// Returns the state of a peer's copy, as a word and an explanation.
 fn copy(lane: &LaneRow) -> (&str, &str) {
-    let too_old = ("unsupported", "it or the agent is too old to report its copy; upgrade it");
-    let failure = problem(lane).filter(|_| !lane.full).unwrap_or(too_old);
+    let failure = problem(lane).unwrap_or(("unknown", "it reported no copy"));
     lane.copy.as_ref().map_or(failure, |copy| (&copy.state, &copy.text))
 }
 
@@ -236,12 +235,9 @@ impl Screen {
                 next
             });
             let (known, peers) = &mut self.earlier[index];
-            // An older peer reports no age.
-            let age_ms = known.age_ms.max(record.age_ms);
             if known.possible {
                 known.clone_from(record);
             }
-            known.age_ms = age_ms;
             peers.push(lane.peer.clone());
             next = index + 1;
         }
@@ -323,7 +319,7 @@ mod tests {
                 LaneRow { copy: Some(copy.clone()), searching, ..lane("a", events) },
                 LaneRow { copy: Some(copy.clone()), full: true, ..lane("b", &[]) },
                 LaneRow { report: Report::Silent, ..lane("c", &[]) },
-                lane("d", &[]),
+                LaneRow { report: Report::Unsupported, ..lane("d", &[]) },
             ]
         };
         let mut screen = Screen::default();
@@ -332,7 +328,7 @@ mod tests {
             "a cached for 1.0s",
             "b cached for 1.0s",
             "c silent it does not answer; run `weft doctor`",
-            "d unsupported it or the agent is too old to report its copy; upgrade it",
+            "d unsupported it runs a release that cannot trace; upgrade it",
             "a - apply key b/1",
             "b full it traces too many keys; stop a trace",
         ];
@@ -348,9 +344,8 @@ mod tests {
 
     #[test]
     fn trace_ages_have_two_units() {
-        let ages = [None, Some(99), Some(59_999), Some(60_000), Some(3_599_999), Some(90_060_000)];
-        let expected =
-            ["earlier", "0.0s ago", "59.9s ago", "1m00s ago", "59m59s ago", "25h01m ago"];
+        let ages = [99, 59_999, 60_000, 3_599_999, 90_060_000];
+        let expected = ["0.0s ago", "59.9s ago", "1m00s ago", "59m59s ago", "25h01m ago"];
         assert_eq!(ages.map(ago), expected);
     }
 
@@ -397,9 +392,9 @@ mod tests {
         let (mut screen, searching) = (begun(), LaneRow { searching: true, ..lane("b", &[]) });
         assert!(lines(&mut screen, vec![logged("a", &[1, 3]), searching]).is_empty());
         let expected = [
-            "earlier, logged on a, b: r1",
-            "earlier, logged on b: r2",
-            "earlier, logged on a, b: r3",
+            "0.0s ago, logged on a, b: r1",
+            "0.0s ago, logged on b: r2",
+            "0.0s ago, logged on a, b: r3",
         ];
         assert_eq!(lines(&mut screen, vec![logged("a", &[]), logged("b", &[1, 2, 3])]), expected);
     }

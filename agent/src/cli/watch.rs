@@ -188,7 +188,7 @@ mod tests {
     fn watch_lines_render_as_text() {
         let rendered = |json: &str| render_line(&serde_json::from_str(json).expect("valid"));
         let applied = r#"{"type":"applied","namespace":"users","kind":"key","hash":"00000000000000ff",
-            "origin":"a","boot":1,"seq":7,"applied_at_ns":1,"local":false}"#;
+            "origin":"a","boot":1,"seq":7,"version":"0000000000000001","applied_at_ns":1,"local":false}"#;
         assert_eq!(rendered(applied).as_deref(), Some("a/7 users key #00000000000000ff"));
         let is_hidden = |json: &str| is_internal(&serde_json::from_str(json).expect("valid"));
         assert!(!is_hidden(applied) && is_hidden(&applied.replace("users", "weft.regions")));
@@ -202,9 +202,10 @@ mod tests {
                 .as_deref(),
             Some("lagged: 3 records of a missed, 5 to 7")
         );
-        for extra_fields in ["", r#","cause":"gone","namespaces":[{"name":"users","whole":false}]"#]
-        {
-            let line = format!(r#"{{"type":"flushed","reason":"gone: some"{extra_fields}}}"#);
+        for extra_fields in ["", r#","namespaces":[{"name":"users","whole":false}]"#] {
+            let line = format!(
+                r#"{{"type":"flushed","reason":"gone: some","cause":"gone"{extra_fields}}}"#
+            );
             assert_eq!(rendered(&line).as_deref(), Some("flushed: gone: some"));
         }
         assert_eq!(rendered(r#"{"type":"keepalive"}"#), None);

@@ -1,7 +1,7 @@
 //! The commits that agents were built from, which tell two builds of one version apart.
 //!
-//! Each agent announces its commit in its member metadata. Services that embed the library, and
-//! agents of version 0.1.0, announce none.
+//! Each agent announces its commit in its member metadata. Services that embed the library
+//! announce none.
 
 use std::collections::BTreeMap;
 

@@ -73,7 +73,7 @@ async fn may_be_used(mesh: &Mesh, clients: usize, namespace: &str) -> bool {
     answers.buffer_unordered(REQUESTS_MAX).any(std::future::ready).await
 }
 
-/// A summary does not name the namespaces of gateways and sinks, and older sinks request no keys.
+/// A summary does not name the namespaces of gateways and sinks.
 pub(crate) fn may_use(summary: &Summary, namespace: &str) -> bool {
     summary.caches.len() >= SUMMARY_CACHES_MAX
         || summary.caches.iter().any(|cache| cache.namespace == namespace)

@@ -1,7 +1,7 @@
 //! Finds the peers that replicate a namespace, for warnings and error messages.
 //!
 //! Peers list their replicated namespaces in their member metadata. The list is advisory: it
-//! spreads by gossip, its size is limited, and peers of earlier releases do not have it.
+//! spreads by gossip, and its size is limited.
 
 use weft::status::Member;
 use weft::{Mesh, MeshBuilder};

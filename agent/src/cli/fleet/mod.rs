@@ -5,26 +5,14 @@ pub(super) mod tables;
 pub(super) mod tiles;
 pub(super) mod units;
 
-use super::client::{ApiResponse, Client, check_response};
-use super::exit::{AGENT, Failure};
+use super::client::{ApiResponse, Client};
+use super::exit::Failure;
 use super::output::printable;
 use crate::http::types::FleetDocument;
 
-/// HTTP status for an unknown route.
-const NOT_FOUND: u16 = 404;
-
 /// Requests the fleet document.
 pub(super) fn fetch(client: &Client) -> Result<ApiResponse, Failure> {
-    let response = client.get_any("/v1/fleet")?;
-    if response.status == NOT_FOUND {
-        return Err(Failure::new(
-            AGENT,
-            "the agent has no GET /v1/fleet, so it runs an older release or --agent has a wrong \
-             path; upgrade it, point --agent at an upgraded agent of the same region, or use \
-             `weft members` and `weft status`",
-        ));
-    }
-    check_response(response)
+    client.get("/v1/fleet")
 }
 
 /// Names the cluster, the region, the serving peer and its broker.

@@ -9,7 +9,6 @@ use super::content::{Change, Record};
 use super::server::Server;
 use super::{read, write};
 use crate::cli::exit::{Failure, NEGATIVE};
-use crate::cli::output;
 
 const MIB: f64 = (1 << 20) as f64;
 /// The factor by which a suggested limit exceeds the need, so that the application can write.
@@ -59,11 +58,6 @@ impl Estimate {
             return Ok(());
         }
         let problem = format!("the import does not fit: {}", shortage(agent, limit, needed));
-        // An earlier release counts memory differently, and does not list its strong databases.
-        if agent.info.get("weft_maxmemory").is_none() {
-            output::warn(&format!("by this release's figures, {problem}"));
-            return Ok(());
-        }
         Err(Failure::new(NEGATIVE, format!("nothing was copied, because {problem}")))
     }
 
@@ -73,8 +67,7 @@ impl Estimate {
         let Some(limit) = now.limit() else { return Ok(()) };
         // Only a leader counts evictions. A follower shows them as memory that stays at the limit.
         let planned = start.used() + self.peak;
-        let is_unplanned =
-            now.used() > planned || now.get("weft_maxmemory").is_none() && planned > limit;
+        let is_unplanned = now.used() > planned;
         let may_have_evicted = now.get("weft_is_leader") == Some("0")
             && now.get("maxmemory_policy") != Some("noeviction")
             && now.used() > limit - limit / 100

@@ -15,7 +15,7 @@ const START_MS: u64 = 1_000_000;
 fn members(states: &[(&str, &str)]) -> Vec<MemberRow> {
     let member = |(index, (name, state)): (usize, &(&str, &str))| {
         let row = json!({"name": name, "addr": "127.0.0.1:1", "region": "", "zone": "", "boot": 1,
-            "state": state, "self": index == 0});
+            "state": state, "self": index == 0, "round_trip_us": 0, "facts": {}});
         serde_json::from_value(row).expect("a member")
     };
     states.iter().enumerate().map(member).collect()

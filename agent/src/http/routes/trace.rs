@@ -58,8 +58,6 @@ fn document(
     now_ms: u64,
 ) -> TraceDocument {
     let row = |record| record_row(record, now_ms);
-    let unsupported = answers.iter().filter(|(_, lane)| Report::of(lane) == Report::Unsupported);
-    let unsupported: BTreeSet<String> = unsupported.map(|(peer, _)| peer.clone()).collect();
     let (mut lanes, mut cursor) = (Vec::new(), TraceCursor::default());
     let mut tags = after.tags.clone().map(BTreeSet::from_iter);
     for (peer, answer) in answers {
@@ -74,8 +72,8 @@ fn document(
         let is_first = !after.lanes.contains_key(&peer);
         let event = |event: TraceEvent| TraceEventRow {
             earlier: is_first,
-            age_ms: lane.now_us.map(|now_us| now_us.saturating_sub(event.at_us) / 1_000),
-            ..event_row(event, &unsupported, now_ms)
+            age_ms: lane.now_us.map_or(0, |now_us| now_us.saturating_sub(event.at_us) / 1_000),
+            ..event_row(event, now_ms)
         };
         let last = lane.last_invalidation.map(row);
         lanes.push(LaneRow {
@@ -111,15 +109,13 @@ fn copy_row(copy: TracedCopy, last_invalidation: Option<RecordRow>) -> CopyRow {
     CopyRow { state, age_ms, expires_in_ms, last_invalidation, text }
 }
 
-fn event_row(event: TraceEvent, unsupported: &BTreeSet<String>, now_ms: u64) -> TraceEventRow {
-    // An older peer does not mark its repairs.
-    let is_route_known = event.from.as_ref().is_none_or(|from| !unsupported.contains(from));
+fn event_row(event: TraceEvent, now_ms: u64) -> TraceEventRow {
     let mut row = TraceEventRow {
         at_us: event.at_us,
         receivers: (event.event == "send").then_some(event.receivers),
         event: event.event,
         record: event.record.map(|record| record_row(record, now_ms)),
-        route: event.route.filter(|_| is_route_known),
+        route: event.route,
         from: event.from,
         to: event.to,
         multicast: event.multicast,
@@ -146,7 +142,7 @@ fn record_row(record: TracedRecord, now_ms: u64) -> RecordRow {
         region,
         soft,
         possible,
-        age_ms: record.published_at_ms.map(|at| now_ms.saturating_sub(at)),
+        age_ms: record.published_at_ms.map_or(0, |at| now_ms.saturating_sub(at)),
         text,
     };
     RecordRow { text: describe_record(&row, ""), ..row }
@@ -169,7 +165,6 @@ fn describe_event(event: &TraceEventRow) -> String {
     let path = match (event.route.as_deref(), &event.from, event.receivers) {
         (Some("relayed"), Some(from), _) => format!(", relayed by {from}"),
         (Some(route), Some(from), _) => format!(", {route} from {from}"),
-        (None, Some(from), _) => format!(", from {from} by an unknown route"),
         (Some(route), None, Some(receivers)) => {
             let mut names = event.to.clone();
             let unnamed = receivers.saturating_sub(names.len() as u64);
@@ -209,10 +204,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trace_document_keeps_silent_peers_and_distrusts_routes_from_older_ones() {
-        let record = json!({"origin": "old", "seq": 7, "kind": "tag", "subject": b"a b"});
+    fn trace_document_keeps_silent_and_unsupported_peers() {
+        let record = json!({"origin": "a", "seq": 7, "kind": "tag", "subject": b"a b"});
         let lane = json!({"position": {"filter": 1, "next": 3}, "tags": [5], "events": [
-            {"event": "apply", "record": record, "route": "direct", "from": "old"},
+            {"event": "apply", "record": record, "route": "direct", "from": "a"},
             {"event": "skip", "record": record, "route": "relayed", "from": "c"},
             {"event": "send", "record": record, "route": "relayed", "to": ["c"], "receivers": 3},
         ]});
@@ -231,9 +226,9 @@ mod tests {
         assert_eq!(document.cursor.tags, Some(vec![4, 5]));
         let texts = document.lanes[0].events.iter().map(|event| event.text.as_str());
         let expected = [
-            r#"old/7 tag "a b", from old by an unknown route"#,
-            r#"old/7 tag "a b", relayed by c, meant for other peers"#,
-            r#"old/7 tag "a b", relayed to c, 2 more"#,
+            r#"a/7 tag "a b", direct from a"#,
+            r#"a/7 tag "a b", relayed by c, meant for other peers"#,
+            r#"a/7 tag "a b", relayed to c, 2 more"#,
         ];
         assert_eq!(texts.collect::<Vec<_>>(), expected);
     }

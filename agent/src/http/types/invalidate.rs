@@ -118,9 +118,8 @@ pub(crate) struct InvalidateResponse {
     pub(crate) operation: Option<OperationResponse>,
     /// Reasons why the request may not have had the intended effect: the namespace contains a
     /// comma, a key contains a combining accent (keys are never normalised), or a live peer
-    /// replicates the namespace. The last check misses peers of releases that do not announce their
-    /// namespaces, namespaces opened in the last tens of seconds, and names beyond the first 1,024
-    /// bytes of a peer's list.
+    /// replicates the namespace. The last check misses namespaces opened in the last tens of
+    /// seconds, and names beyond the first 1,024 bytes of a peer's list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }
@@ -154,9 +153,7 @@ pub(crate) struct AcksResponse {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AcksReport {
     /// The publisher's generation. Together with `seq`, it identifies the record in `GET /v1/acks`.
-    #[serde(default)]
     pub(crate) boot: u64,
-    #[serde(default)]
     pub(crate) seq: u64,
     /// Whether the requested number of peers acknowledged the record.
     pub(crate) enough: bool,

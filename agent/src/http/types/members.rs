@@ -36,12 +36,10 @@ pub(crate) struct MemberRow {
     #[serde(rename = "self")]
     pub(crate) is_self: bool,
     /// The smoothed round-trip time, or 0 before the first measurement.
-    #[serde(default)]
     pub(crate) round_trip_us: u64,
     /// The member metadata that the peer publishes in the directory. `weft.replicated` lists the
     /// namespaces that it replicates, separated by spaces. `weft.commit` is the commit that an
     /// agent was built from.
-    #[serde(default)]
     pub(crate) facts: BTreeMap<String, String>,
 }
 

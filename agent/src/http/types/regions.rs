@@ -15,7 +15,6 @@ use super::schema::SCHEMA;
 pub(crate) struct RegionsDocument {
     pub(crate) schema: u32,
     /// The namespaces that are forwarded between regions.
-    #[serde(default)]
     pub(crate) carried: BTreeSet<String>,
     pub(crate) regions: Vec<RegionRow>,
 }
@@ -34,10 +33,9 @@ pub(crate) struct RegionRow {
     pub(crate) via: Option<String>,
     /// Whether imports from the region are paused.
     pub(crate) paused: bool,
-    /// The sum over the live gateways. Agents of `b31bfee` do not report it.
-    #[serde(default)]
-    #[cfg_attr(test, schemars(with = "Option<super::library::RegionTraffic>"))]
-    pub(crate) traffic: Option<RegionTraffic>,
+    /// The sum over the live gateways.
+    #[cfg_attr(test, schemars(with = "super::library::RegionTraffic"))]
+    pub(crate) traffic: RegionTraffic,
 }
 
 impl From<KnownRegion> for RegionRow {
@@ -48,7 +46,7 @@ impl From<KnownRegion> for RegionRow {
             age_ms: known.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
             via: known.via,
             paused: known.is_paused,
-            traffic: Some(known.traffic),
+            traffic: known.traffic,
         }
     }
 }

@@ -33,15 +33,12 @@ pub(crate) struct StatusDocument {
     pub(crate) zone: String,
     pub(crate) insecure: bool,
     /// The cipher, or `off`.
-    #[serde(default)]
     pub(crate) encryption: String,
     /// Key IDs. The first key encrypts outgoing packets.
-    #[serde(default)]
     pub(crate) keys: Vec<String>,
     /// A human-readable multicast summary, or `off`.
     pub(crate) multicast: String,
     /// The structured form of `multicast`. `None` if multicast is off.
-    #[serde(default)]
     pub(crate) multicast_group: Option<MulticastGroup>,
     /// The broker that the mesh runs over. With one, `addr` only identifies this process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -55,7 +52,6 @@ pub(crate) struct StatusDocument {
     pub(crate) members_alive: usize,
     pub(crate) queue: Queue,
     pub(crate) streams: Vec<Stream>,
-    #[serde(default)]
     pub(crate) horizon: Horizon,
     /// The address on which this peer accepts gateways of other regions, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -64,16 +60,13 @@ pub(crate) struct StatusDocument {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gateway_broker: Option<Broker>,
     /// Links to other regions, if this peer is a gateway.
-    #[serde(default)]
     pub(crate) links: Vec<Link>,
     /// The number of cache flushes by reason: `joined`, `away`, `gone`, `gone_namespaces` and
     /// `gone_shards`.
-    #[serde(default)]
     pub(crate) flushes: BTreeMap<String, u64>,
     /// The buffer sizes are 0 if the mesh runs over a broker.
     pub(crate) socket: Socket,
     /// One per replicated namespace, if the agent has a snapshot directory.
-    #[serde(default)]
     pub(crate) snapshots: Vec<SnapshotStatus>,
     /// The Redis-protocol server, if the agent runs one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -87,7 +80,6 @@ pub(crate) struct StatusDocument {
     /// for its disk or cannot join.
     pub(crate) warnings: Vec<String>,
     /// The warnings with codes and remedies, and further conditions such as disconnected links.
-    #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<super::library::Finding>"))]
     pub(crate) findings: Vec<Finding>,
 }
@@ -100,7 +92,6 @@ pub(crate) struct SnapshotStatus {
     /// Whether the values have changed since this process saved them, or it has not saved them yet.
     pub(crate) unsaved: bool,
     /// Whether the namespace is open and has no values.
-    #[serde(default)]
     pub(crate) empty: bool,
     /// The time since the file was last known to be up to date, or else since the agent started.
     pub(crate) age_ms: u64,
@@ -154,16 +145,14 @@ pub(crate) struct Stream {
     /// Whether this generation of the origin is a live member.
     pub(crate) alive: bool,
     /// The state of the origin: `open`, `down`, `left` or `restarted`.
-    #[serde(default)]
     pub(crate) state: String,
     /// Whether every record has been applied and no more are expected.
-    #[serde(default)]
     #[serde(rename = "sealed")]
     pub(crate) ended: bool,
 }
 
 /// The proven freshness of this process's caches.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Horizon {
     /// Every record older than this has been applied. `None` until there is a freshness proof.
@@ -201,16 +190,13 @@ pub(crate) struct Link {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) age_ms: Option<u64>,
     /// Whether a gateway of the region forwards different namespaces than this one.
-    #[serde(default)]
     pub(crate) carries_others: bool,
     /// Whether imports from the region are paused.
-    #[serde(default)]
     pub(crate) paused: bool,
     /// The latest connection error, while disconnected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) trouble: Option<String>,
     /// The records that this gateway has exchanged with the region.
-    #[serde(default)]
     #[cfg_attr(test, schemars(with = "super::library::RegionTraffic"))]
     pub(crate) traffic: RegionTraffic,
 }
@@ -240,7 +226,6 @@ pub(crate) struct Socket {
     pub(crate) send_buffer_granted_bytes: u64,
     pub(crate) kernel_drops: u64,
     /// The largest datagram sent.
-    #[serde(default)]
     pub(crate) packet_bytes: u64,
 }
 

@@ -67,7 +67,7 @@ pub(crate) struct LaneRow {
     pub(crate) earlier: Vec<RecordRow>,
     /// Oldest first.
     pub(crate) events: Vec<TraceEventRow>,
-    /// Null if the peer has not answered, or runs 0.1.2 or earlier.
+    /// Null if the peer has not answered.
     pub(crate) copy: Option<CopyRow>,
 }
 
@@ -97,10 +97,9 @@ pub(crate) struct TraceEventRow {
     pub(crate) at_us: u64,
     /// Whether the peer had buffered the event before its first response to this reader, usually
     /// for another trace of the key.
-    #[serde(default)]
     pub(crate) earlier: bool,
-    /// The time since the event. Null if the peer runs 0.1.2 or earlier.
-    pub(crate) age_ms: Option<u64>,
+    /// The time since the event.
+    pub(crate) age_ms: u64,
     /// `publish`, `send`, `apply`, `skip` (the record targets other peers), `flush`,
     /// `fill_refused` or `write_overtaken`.
     pub(crate) event: String,
@@ -108,7 +107,7 @@ pub(crate) struct TraceEventRow {
     pub(crate) text: String,
     /// For `publish`, `send`, `apply` and `skip`.
     pub(crate) record: Option<RecordRow>,
-    /// `direct`, `relayed` or `repaired`. Unknown if the sender runs an older release.
+    /// For `send`, `apply` and `skip`: `direct`, `relayed` or `repaired`.
     pub(crate) route: Option<String>,
     /// For `apply` and `skip`, the peer that sent the packet.
     pub(crate) from: Option<String>,
@@ -141,9 +140,8 @@ pub(crate) struct RecordRow {
     pub(crate) soft: bool,
     /// Whether the record only may cover the key, because the key's tags are unknown.
     pub(crate) possible: bool,
-    /// The time since it was published, from the wall clocks of its origin and the agent. Null if
-    /// the peer runs 0.1.2 or earlier.
-    pub(crate) age_ms: Option<u64>,
+    /// The time since it was published, from the wall clocks of its origin and the agent.
+    pub(crate) age_ms: u64,
     /// The other fields in words, such as `a/7 tag "staff": reorganised`. Not escaped.
     pub(crate) text: String,
 }
@@ -180,9 +178,9 @@ pub(crate) struct InvalidatedRow {
     pub(crate) count: u64,
 }
 
-/// Returns `3m12s ago`, or `earlier` if the age is unknown.
-pub(crate) fn ago(age_ms: Option<u64>) -> String {
-    age_ms.map_or_else(|| "earlier".to_owned(), |age_ms| format!("{} ago", brief(age_ms)))
+/// Formats an age as `3m12s ago`.
+pub(crate) fn ago(age_ms: u64) -> String {
+    format!("{} ago", brief(age_ms))
 }
 
 /// Formats a duration with its two largest units.

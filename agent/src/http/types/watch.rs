@@ -16,17 +16,7 @@ pub(crate) enum WatchLine {
     /// Records could not be recovered, so the entries that they might have affected were flushed.
     Flushed(FlushedLine),
     /// The stream skipped `missed` records of one origin, because the agent does not have them.
-    Lagged {
-        missed: u64,
-        #[serde(default)]
-        origin: String,
-        #[serde(default)]
-        boot: u64,
-        #[serde(default)]
-        from: u64,
-        #[serde(default)]
-        to: u64,
-    },
+    Lagged { missed: u64, origin: String, boot: u64, from: u64, to: u64 },
     /// The stream has been idle for the keepalive interval.
     Keepalive,
     /// The agent is leaving the mesh. This is the last line.
@@ -52,7 +42,6 @@ pub(crate) struct FlushedLine {
     pub(crate) reason: String,
     /// `joined`, `away`, `gone` if some records are unavailable from every peer, `repaired` if
     /// anti-entropy changed replicated values that no record reports, or `other`.
-    #[serde(default)]
     pub(crate) cause: String,
     /// The flushed namespaces. Absent if all were flushed.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -138,7 +127,6 @@ pub(crate) struct AppliedLine {
     pub(crate) boot: u64,
     pub(crate) seq: u64,
     /// A hybrid logical clock as 16 hexadecimal digits. The first 12 are milliseconds since 1970.
-    #[serde(default)]
     pub(crate) version: String,
     /// When the record was applied, on the agent's monotonic clock, so comparable only on one
     /// machine. 0 if the event was replayed from the log.

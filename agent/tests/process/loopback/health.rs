@@ -84,8 +84,8 @@ fn health_ignores_a_peer_that_has_left() {
     assert_eq!(agent.health()["status"], "healthy");
 }
 
-/// Serves `status` and a ready `/readyz` for this many requests, like an agent without `/health`.
-fn older_agent(status: Value, requests: usize) -> SocketAddr {
+/// Serves `status` and a ready `/readyz` for this many requests.
+fn mock_agent(status: Value, requests: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let addr = listener.local_addr().expect("an address");
     std::thread::spawn(move || {
@@ -105,11 +105,11 @@ fn older_agent(status: Value, requests: usize) -> SocketAddr {
 }
 
 #[test]
-fn health_thresholds_work_on_the_status_of_an_older_agent() {
+fn health_thresholds_add_up_missing_records_and_need_a_horizon() {
     let mut status = Agent::start(loopback_agent("a")).status().unwrap();
     let stream = |peer, missing| {
         json!({"peer": peer, "boot": 1, "applied": 0, "head": missing, "missing": missing,
-               "floor": 0, "log_bytes": 0, "alive": true})
+               "floor": 0, "log_bytes": 0, "alive": true, "state": "open", "sealed": false})
     };
     status["streams"] = json!([stream("b", 3), stream("c", 4)]);
     status["horizon"]["age_ms"] = Value::Null;
@@ -117,11 +117,8 @@ fn health_thresholds_work_on_the_status_of_an_older_agent() {
         ("--max-missing=7", 0, "max-missing ok"),
         ("--max-missing=6", 1, "7 records are missing, more than 6"),
         ("--max-staleness=1h", 1, "its staleness is unknown"),
-        ("--healthy", 4, "too old for --healthy"),
     ];
-    let addr = older_agent(status, 2 * cases.len() + 1);
-    let (code, _, error) = weft_at(addr, &["log-level"]);
-    assert!(code == 4 && error.contains("older than this command"), "{error}");
+    let addr = mock_agent(status, 2 * cases.len());
     for (threshold, expected, text) in cases {
         let (code, stdout, stderr) = weft_at(addr, &["check", threshold]);
         assert!(

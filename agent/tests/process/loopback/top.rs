@@ -231,11 +231,11 @@ fn top_shows_leaders_and_region_links() {
 }
 
 #[test]
-fn top_and_its_relatives_explain_an_agent_without_the_fleet_route() {
+fn top_and_its_relatives_report_a_wrong_path() {
     for args in [&["top"][..], &["status", "--all"], &["caches"]] {
-        mock(404, &json!({"error": "no such route"}), |addr| {
+        mock(404, &json!({"error": "no such path"}), |addr| {
             let output = weft(&[args, &["--agent", addr]].concat());
-            assert_exit(&output, EXIT_AGENT, &["older release", "upgrade", "weft members"]);
+            assert_exit(&output, EXIT_AGENT, &["404: no such path"]);
         });
     }
 }
