@@ -40,20 +40,24 @@
 //!
 //! # Feature flags
 //!
-//! - `cli` (default): the `weft` binary and the `cli`, `hostile` and `journal` modules. A service
-//!   that needs only [`admin`] or [`events`] should set `default-features = false`.
+//! - `cli` (default): the `weft` binary. A service that needs only [`admin`] or [`events`] should
+//!   set `default-features = false`.
 //! - `brokers` (default): Redis, NATS and Kafka as transports, and sinks.
 //! - `strong` (default): the voter settings, the `/v1/strong` routes and their commands.
 
 #![deny(unsafe_code)]
 
 pub mod admin;
+// Public only for the `weft` binary.
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod cli;
 #[cfg(feature = "cli")]
 mod config;
 pub mod events;
+// Public only for the fuzzers and their tests.
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod hostile;
 #[cfg_attr(
     not(feature = "cli"),
@@ -63,7 +67,3 @@ mod http;
 #[cfg(test)]
 mod reference;
 mod telemetry;
-
-#[cfg(feature = "cli")]
-#[doc(inline)]
-pub use weft_demo::journal;

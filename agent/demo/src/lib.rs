@@ -2,10 +2,10 @@
 //! invalidations. Run it with `cargo demo` in a checkout, or with `weft demo`.
 //!
 //! The parent process starts the peers (`fleet`), runs the scenario (`scenario`) and checks their
-//! [journals](journal) instead of trusting the mesh's own metrics. The peers (`peer`) embed the mesh
+//! journals (`journal`) instead of trusting the mesh's own metrics. The peers (`peer`) embed the mesh
 //! like any application. All processes and files are removed on exit.
 //!
-//! Apart from `journal`, this crate is for Weft's own programs and has no stable API.
+//! This crate is for Weft's own programs and has no stable API.
 
 #![deny(unsafe_code)]
 
@@ -13,7 +13,7 @@ mod application;
 mod args;
 mod fleet;
 mod format;
-pub mod journal;
+mod journal;
 mod keys;
 mod outcome;
 mod peer;

@@ -2,25 +2,25 @@
 
 /// Identifies a record stream by its peer and generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Origin {
+pub(crate) struct Origin {
     /// Hash of the peer's name.
-    pub peer: u64,
+    pub(crate) peer: u64,
     /// Generation of the peer's process. It increases with each restart.
-    pub boot: u64,
+    pub(crate) boot: u64,
 }
 
 /// A journal entry for one completed publish call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Published {
+pub(crate) struct Published {
     /// Hash of the key.
-    pub hash: u64,
+    pub(crate) hash: u64,
     /// When the call was made, in nanoseconds of the monotonic clock.
-    pub called_at: u64,
+    pub(crate) called_at: u64,
 }
 
 /// A journal entry for an event that a watcher received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Observed {
+pub(crate) enum Observed {
     /// Consecutive records of one origin were applied.
     Applied {
         /// The stream that the records belong to.

@@ -30,7 +30,7 @@ const KIND_UP_TO: u64 = 4;
 
 /// Writes the journal of publish calls, with one system call for each.
 #[derive(Debug)]
-pub struct PublishedWriter {
+pub(crate) struct PublishedWriter {
     file: File,
 }
 
@@ -39,7 +39,7 @@ impl PublishedWriter {
     ///
     /// # Errors
     /// Returns an error if the file already exists or cannot be written.
-    pub fn create(path: &Path, origin: Origin) -> io::Result<Self> {
+    pub(crate) fn create(path: &Path, origin: Origin) -> io::Result<Self> {
         let mut file = File::create_new(path)?;
         file.write_all(&encode_words(&[PUBLISHED_MAGIC, origin.peer, origin.boot]))?;
         Ok(Self { file })
@@ -49,7 +49,7 @@ impl PublishedWriter {
     ///
     /// # Errors
     /// Returns an error if the write fails. The journal is unreliable after that.
-    pub fn record(&mut self, published: Published) -> io::Result<()> {
+    pub(crate) fn record(&mut self, published: Published) -> io::Result<()> {
         let mut entry = [0; PUBLISHED_ENTRY_WORDS * WORD_BYTES];
         entry[..WORD_BYTES].copy_from_slice(&published.hash.to_le_bytes());
         entry[WORD_BYTES..].copy_from_slice(&published.called_at.to_le_bytes());
@@ -68,7 +68,7 @@ impl PublishedWriter {
 ///
 /// Dropping the writer discards buffered entries; call [`flush`](Self::flush) first.
 #[derive(Debug)]
-pub struct AppliedWriter {
+pub(crate) struct AppliedWriter {
     file: File,
     buffer: Vec<u8>,
 }
@@ -78,7 +78,7 @@ impl AppliedWriter {
     ///
     /// # Errors
     /// Returns an error if the file already exists or cannot be written.
-    pub fn create(path: &Path) -> io::Result<Self> {
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let mut file = File::create_new(path)?;
         file.write_all(&encode_words(&[APPLIED_MAGIC]))?;
         Ok(Self { file, buffer: Vec::with_capacity(APPLIED_BUFFER_BYTES) })
@@ -88,7 +88,7 @@ impl AppliedWriter {
     ///
     /// # Errors
     /// Returns an error if the buffer was full and could not be written.
-    pub fn applied(
+    pub(crate) fn applied(
         &mut self,
         origin: Origin,
         first_seq: u64,
@@ -107,7 +107,7 @@ impl AppliedWriter {
     ///
     /// # Errors
     /// Returns an error if the buffer was full and could not be written.
-    pub fn flushed(&mut self) -> io::Result<()> {
+    pub(crate) fn flushed(&mut self) -> io::Result<()> {
         self.push_block([KIND_FLUSHED, 0, 0, 0, 0, 0])
     }
 
@@ -115,7 +115,7 @@ impl AppliedWriter {
     ///
     /// # Errors
     /// Returns an error if the buffer was full and could not be written.
-    pub fn lagged(&mut self, records: u64) -> io::Result<()> {
+    pub(crate) fn lagged(&mut self, records: u64) -> io::Result<()> {
         self.push_block([KIND_LAGGED, 0, 0, 0, records, 0])
     }
 
@@ -131,7 +131,7 @@ impl AppliedWriter {
     ///
     /// # Errors
     /// Returns an error if the write fails.
-    pub fn flush(&mut self, now: u64) -> io::Result<()> {
+    pub(crate) fn flush(&mut self, now: u64) -> io::Result<()> {
         self.buffer.extend_from_slice(&encode_words(&[KIND_UP_TO, 0, 0, 0, 0, now]));
         self.write_buffer()
     }
@@ -145,7 +145,7 @@ impl AppliedWriter {
 
 /// Reads a growing journal incrementally, withholding a partially written last entry.
 #[derive(Debug)]
-pub struct Tail {
+pub(crate) struct Tail {
     path: PathBuf,
     file: Option<File>,
     /// The header words. Empty until the whole header has been read.
@@ -157,7 +157,7 @@ pub struct Tail {
 impl Tail {
     /// Creates a reader for the journal at `path`, which need not exist yet.
     #[must_use]
-    pub fn new(path: PathBuf) -> Self {
+    pub(crate) fn new(path: PathBuf) -> Self {
         Self { path, file: None, header: Vec::new(), pending: Vec::new() }
     }
 
@@ -165,7 +165,7 @@ impl Tail {
     ///
     /// # Errors
     /// Returns an error if the file cannot be read or was not written by a [`PublishedWriter`].
-    pub fn published(&mut self, mut each: impl FnMut(Origin, Published)) -> io::Result<()> {
+    pub(crate) fn published(&mut self, mut each: impl FnMut(Origin, Published)) -> io::Result<()> {
         let words = self.read_pending(PUBLISHED_HEADER_WORDS, PUBLISHED_MAGIC)?;
         let &[_, peer, boot] = self.header.as_slice() else { return Ok(()) };
         let (entries, _partial) = words.as_chunks::<PUBLISHED_ENTRY_WORDS>();
@@ -180,7 +180,7 @@ impl Tail {
     ///
     /// # Errors
     /// Returns an error if the file cannot be read or was not written by an [`AppliedWriter`].
-    pub fn observed(&mut self, mut each: impl FnMut(Observed)) -> io::Result<()> {
+    pub(crate) fn observed(&mut self, mut each: impl FnMut(Observed)) -> io::Result<()> {
         let words = self.read_pending(APPLIED_HEADER_WORDS, APPLIED_MAGIC)?;
         let mut rest = words.as_slice();
         while let Some((&[kind, count, peer, boot, first_seq, at], body)) = rest.split_first_chunk()

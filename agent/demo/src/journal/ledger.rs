@@ -16,11 +16,11 @@ const EXAMPLES_MAX: usize = 10;
 
 /// Identifies one process in a [`Ledger`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LifeId(usize);
+pub(crate) struct LifeId(usize);
 
 /// Specifies which records a process is required to apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owed {
+pub(crate) enum Owed {
     /// All records: the process was a member before anything was published.
     Everything,
     /// Only records published from the time passed to [`Ledger::joined`] onwards.
@@ -114,67 +114,67 @@ struct ProcessState {
 
 /// Delivery results for one process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LifeVerdict {
+pub(crate) struct LifeVerdict {
     /// The peer's name.
-    pub name: String,
+    pub(crate) name: String,
     /// Whether the process was still running.
-    pub alive: bool,
+    pub(crate) alive: bool,
     /// Number of completed publish calls.
-    pub published: u64,
+    pub(crate) published: u64,
     /// Number of distinct records of other processes that it applied.
-    pub applied: u64,
+    pub(crate) applied: u64,
     /// Number of required records that it has not applied. Always 0 for a killed process.
     ///
     /// At the end of a run these records are lost. During a run, some may only be unjournalled.
-    pub missing: u64,
+    pub(crate) missing: u64,
     /// Number of `missing` records published before its journal was last flushed: its actual lag.
-    pub behind: u64,
+    pub(crate) behind: u64,
     /// Number of records that it did not apply because they were published before it joined.
-    pub before_join: u64,
+    pub(crate) before_join: u64,
     /// Number of times it applied a record again.
-    pub duplicates: u64,
+    pub(crate) duplicates: u64,
     /// Number of applied records that contradict the publisher's journal: a different key, an
     /// unpublished sequence number, or a time before the publish call.
-    pub wrong: u64,
+    pub(crate) wrong: u64,
     /// Number of cache flushes caused by unrecoverable records.
-    pub flushes: u64,
+    pub(crate) flushes: u64,
     /// Number of records that its watcher missed. If nonzero, these results are incomplete.
-    pub lagged: u64,
+    pub(crate) lagged: u64,
 }
 
 /// Delivery results for all processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub(crate) struct Verdict {
     /// Results for each process, in the order the processes were added.
-    pub lives: Vec<LifeVerdict>,
+    pub(crate) lives: Vec<LifeVerdict>,
     /// Number of records published. Includes records that a survivor applied although their
     /// publisher was killed before journalling them.
-    pub published: u64,
+    pub(crate) published: u64,
     /// Sum of [`LifeVerdict::missing`] over all processes. Must be 0 at the end of a run.
-    pub lost: u64,
+    pub(crate) lost: u64,
     /// Number of records whose publisher was killed before any survivor received them.
     #[doc(alias = "unsent")]
-    pub untold: u64,
+    pub(crate) untold: u64,
     /// Up to 10 lost records, as (name of the peer that lacks it, origin, sequence number).
-    pub examples: Vec<(String, Origin, u64)>,
+    pub(crate) examples: Vec<(String, Origin, u64)>,
 }
 
 impl Verdict {
     /// Returns the sum of [`LifeVerdict::wrong`] over all processes.
     #[must_use]
-    pub fn wrong(&self) -> u64 {
+    pub(crate) fn wrong(&self) -> u64 {
         self.lives.iter().map(|life| life.wrong).sum()
     }
 
     /// Returns the sum of [`LifeVerdict::duplicates`] over all processes.
     #[must_use]
-    pub fn duplicates(&self) -> u64 {
+    pub(crate) fn duplicates(&self) -> u64 {
         self.lives.iter().map(|life| life.duplicates).sum()
     }
 
     /// Returns the sum of [`LifeVerdict::lagged`] over all processes.
     #[must_use]
-    pub fn lagged(&self) -> u64 {
+    pub(crate) fn lagged(&self) -> u64 {
         self.lives.iter().map(|life| life.lagged).sum()
     }
 }
@@ -192,14 +192,14 @@ impl Verdict {
 /// published after it [joined](Self::joined). Earlier records that it did not apply count as
 /// [`LifeVerdict::before_join`].
 #[derive(Clone, Debug, Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     processes: Vec<ProcessState>,
     by_origin: BTreeMap<Origin, LifeId>,
 }
 
 impl Ledger {
     /// Registers a process of the peer `name` and returns its ID.
-    pub fn add(&mut self, name: &str, owed: Owed) -> LifeId {
+    pub(crate) fn add(&mut self, name: &str, owed: Owed) -> LifeId {
         self.processes.push(ProcessState {
             name: name.to_owned(),
             alive: true,
@@ -222,17 +222,17 @@ impl Ledger {
     }
 
     /// Sets the time at which a process joined. It must apply all records published from then on.
-    pub fn joined(&mut self, life: LifeId, at: u64) {
+    pub(crate) fn joined(&mut self, life: LifeId, at: u64) {
         self.processes[life.0].required_from.get_or_insert(at);
     }
 
     /// Marks a process as killed, so it is no longer required to apply any record.
-    pub fn killed(&mut self, life: LifeId) {
+    pub(crate) fn killed(&mut self, life: LifeId) {
         self.processes[life.0].alive = false;
     }
 
     /// Adds a publish call of `life`, whose stream is `origin`. Calls must be added in order.
-    pub fn published(&mut self, life: LifeId, origin: Origin, published: Published) {
+    pub(crate) fn published(&mut self, life: LifeId, origin: Origin, published: Published) {
         let process = &mut self.processes[life.0];
         if process.origin.is_none() {
             process.origin = Some(origin);
@@ -242,7 +242,7 @@ impl Ledger {
     }
 
     /// Adds an event that the watcher of `life` received.
-    pub fn observed(&mut self, life: LifeId, observed: Observed) {
+    pub(crate) fn observed(&mut self, life: LifeId, observed: Observed) {
         let process = &mut self.processes[life.0];
         match observed {
             Observed::UpTo(at) => process.complete_until = at,
@@ -265,14 +265,14 @@ impl Ledger {
 
     /// Returns the number of publish calls added so far for `life`.
     #[must_use]
-    pub fn published_by(&self, life: LifeId) -> u64 {
+    pub(crate) fn published_by(&self, life: LifeId) -> u64 {
         self.processes[life.0].published.len() as u64
     }
 
     /// Returns the publish-to-apply latencies of `life` since the previous call, in nanoseconds.
     ///
     /// Excludes its own records and those published before it joined.
-    pub fn latencies(&mut self, life: LifeId) -> Vec<u64> {
+    pub(crate) fn latencies(&mut self, life: LifeId) -> Vec<u64> {
         self.match_pending(life);
         std::mem::take(&mut self.processes[life.0].latencies)
     }
@@ -304,7 +304,7 @@ impl Ledger {
 
     /// Compares all entries added so far and returns the results.
     #[must_use]
-    pub fn verdict(&mut self) -> Verdict {
+    pub(crate) fn verdict(&mut self) -> Verdict {
         for index in 0..self.processes.len() {
             self.match_pending(LifeId(index));
         }

@@ -1,9 +1,8 @@
 //! On-disk journals for checking record delivery from outside the mesh.
 //!
-//! Tests, benchmarks and `weft demo` use this module; applications do not need it. The mesh's own
-//! counters cannot prove that the mesh is correct, so each process under test writes two journals
-//! from the caller's side: the publish calls that returned, and the batches that its watcher
-//! received. A [`Ledger`] compares the journals of all processes, including killed ones.
+//! The mesh's own counters cannot prove that the mesh is correct, so each process under test writes
+//! two journals from the caller's side: the publish calls that returned, and the batches that its
+//! watcher received. A [`Ledger`] compares the journals of all processes, including killed ones.
 //!
 //! * [`PublishedWriter`] makes one unbuffered write after each publish call returns, so entries
 //!   survive SIGKILL. A kill between the return and the write leaves at most one record out of the
@@ -22,6 +21,8 @@ mod ledger;
 #[cfg(test)]
 mod tests;
 
-pub use entry::{Observed, Origin, Published};
-pub use file::{AppliedWriter, PublishedWriter, Tail};
-pub use ledger::{Ledger, LifeId, LifeVerdict, Owed, Verdict};
+#[cfg(test)]
+pub(crate) use entry::Observed;
+pub(crate) use entry::{Origin, Published};
+pub(crate) use file::{AppliedWriter, PublishedWriter, Tail};
+pub(crate) use ledger::{Ledger, LifeId, Owed, Verdict};
