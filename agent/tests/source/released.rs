@@ -1,4 +1,4 @@
-//! The triggers and the roster of sources of `714bcfd` still work. See `tests/compat`.
+//! The triggers and the roster of sources of each release still work. See `tests/compat`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,10 +9,11 @@ use weft_store::source::{Source, Table, announce};
 use weft_test_support::wait_until;
 
 use crate::agents::Agent;
-use crate::harness::{Deployment, Entries, block_on};
+use crate::harness::{Deployment, Entries, Mode, block_on};
 use crate::support::{TIMEOUT, loopback_agent};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/compat/714bcfd");
+const LOG_FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/compat/b2a8843");
 const ROSTER: &str = "sources-v1-2c185e2bd8306cea";
 
 fn fixture(name: &str) -> String {
@@ -25,15 +26,27 @@ fn recorded() -> Value {
 
 #[test]
 fn released_triggers_invalidate_the_same_keys_and_tags() {
-    let config = fixture("source/source.toml");
+    assert_triggers_work(Mode::Notify, FIXTURES);
+}
+
+#[test]
+fn released_log_triggers_invalidate_the_same_keys_and_tags() {
+    assert_triggers_work(Mode::Log, LOG_FIXTURES);
+}
+
+/// Follows a database that has the triggers in a release's `directory`. Both releases map the same
+/// tables in the same way, so they share the schema and the expected records.
+fn assert_triggers_work(mode: Mode, directory: &str) {
+    let read = |name| fs::read_to_string(format!("{directory}/source/{name}")).expect("a fixture");
+    let config = read("source.toml");
     let (_, tables) = config.split_once("\n\n").unwrap();
-    let app = Deployment::new(&fixture("source/schema.sql"), &[tables.to_owned()]);
+    let app = Deployment::new_in(mode, &fixture("source/schema.sql"), &[tables.to_owned()]);
     // Only the barriers keep the triggers of this version.
     for table in ["users", "\"Accounts\""] {
         let function = app.database.trigger(table);
         app.database.admin(&format!("DROP FUNCTION weft_source.{function} CASCADE"));
     }
-    app.database.psql(&fixture("source/triggers.sql")).succeeds();
+    app.database.psql(&read("triggers.sql")).succeeds();
     app.config.check().succeeds();
 
     let (cache, follower) = (Entries::new(&app.mesh, "users"), app.follower("first"));
