@@ -49,8 +49,8 @@ enum ConfigCommand {
     ///
     /// Checks the file and the key, token, users and seed files it names, and that the current user
     /// can write to the snapshot and voter directories. Does not check ports or interfaces, and
-    /// ignores the environment, except to refuse a removed setting. Exits 78 if the configuration is
-    /// invalid.
+    /// ignores the environment, except to refuse a removed setting. Exits 78 if the configuration
+    /// is invalid.
     ///
     /// Run it as the agent's user and in its working directory.
     #[command(after_long_help = format!(

@@ -1,7 +1,7 @@
 //! Resolves path settings: expands `~`, and makes a file's paths relative to its directory.
 //!
-//! Version 0.1.3 fell back on the same path in the working directory. Such a path is refused, because
-//! the agent would otherwise start without its seeds or stored state.
+//! Version 0.1.3 fell back on the same path in the working directory. Such a path is refused,
+//! because the agent would otherwise start without its seeds or stored state.
 
 use std::fs;
 use std::path::{Path, PathBuf};

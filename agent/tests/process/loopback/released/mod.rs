@@ -126,8 +126,8 @@ fn released_settings_of_714bcfd_work_without_the_removed_one() {
     assert_settings_work_in_every_source("714bcfd", "config-print.toml", 1);
 }
 
-/// Gives the `count` settings of a release's [`upgraded`] `weft.toml` as a file, as variables and as
-/// flags, and compares the output with the fixture `printed`.
+/// Gives the `count` settings of a release's [`upgraded`] `weft.toml` as a file, as variables and
+/// as flags, and compares the output with the fixture `printed`.
 fn assert_settings_work_in_every_source(release: &str, printed: &str, count: usize) {
     // Only a file can have tables, which follow the settings after an empty line.
     let without_tables = |text: String| match text.split_once("\n\n") {
