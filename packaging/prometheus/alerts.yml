@@ -58,15 +58,9 @@ groups:
           summary: "Degraded peers in {{ $labels.job }}: {{ $value }}"
           runbook_url: docs/operations/runbook.md#weftdegraded
 
-      # The finding lasts as long as the horizon excludes the member. The rest is for releases
-      # without weft_findings, where a forgotten member stays listed but no longer degrades health.
+      # The finding lasts as long as the horizon excludes the member.
       - alert: WeftMemberDown
-        expr: |
-          max by (job) (
-            weft_findings{code="member_down"}
-              or (weft_members_by_state{state="down"} and on (job, instance) weft_health > 0
-                unless on (job, instance) weft_findings)
-          ) > 0
+        expr: max by (job) (weft_findings{code="member_down"}) > 0
         for: 2m
         labels:
           severity: warning

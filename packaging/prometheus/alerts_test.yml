@@ -93,12 +93,8 @@ tests:
 
   - interval: 1m
     input_series:
-      - series: 'weft_members_by_state{job="weft-eu", instance="a", state="down"}'
-        values: 0x9 1x20
-      - series: 'weft_members_by_state{job="weft-eu", instance="a", state="left"}'
-        values: 2x30
-      - series: 'weft_health{job="weft-eu", instance="a"}'
-        values: 1x19 0x10
+      - series: 'weft_findings{job="weft-eu", instance="a", code="member_down"}'
+        values: 0x9 1x9 0x10
     alert_rule_test:
       - {alertname: WeftMemberDown, eval_time: 9m, exp_alerts: []}
       - {alertname: WeftMemberDown, eval_time: 11m, exp_alerts: []}
