@@ -109,9 +109,9 @@ fn listing_separates_types_of_one_name() {
 }
 
 #[test]
-fn listing_has_types_without_a_public_path() {
+fn listing_omits_types_without_a_public_path() {
     let code = "mod x { pub struct S; impl S { pub fn get() {} } } pub fn make() -> x::S {}";
-    assert_eq!(names(&[("a/lib.rs", code)]), "a::_::S a::_::S::get a::make");
+    assert_eq!(names(&[("a/lib.rs", code)]), "a::make");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Lists public names by the paths that programs use, so that moving code does not change them.
 //!
 //! Each public path of an item is a name. Members appear once, under their type's *preferred* path:
-//! a documented one, in the first crate by name, with the fewest segments. A module ends in `::`, a
-//! field follows a dot, and `_` stands for the module of a type that has no public path.
+//! a documented one, in the first crate by name, with the fewest segments. A module ends in `::`,
+//! and a field follows a dot.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -36,13 +36,8 @@ pub(super) fn list(crates: &[(&str, &str)], read: Read<'_>) -> Surface {
     for (path, is_hidden, item) in &exports {
         preferred.entry(item).or_insert_with(|| (path.clone(), *is_hidden));
     }
-    for (item, &is_hidden) in index.public.iter().filter(|it| !it.0.ends_with("::")) {
-        let name = item.rsplit("::").next().expect("a name");
-        preferred.entry(item).or_insert_with(|| (format!("{}_::{name}", root_of(item)), is_hidden));
-    }
 
     let mut names: Members = exports.iter().map(|it| (it.0.clone(), it.1)).collect();
-    names.extend(preferred.values().cloned());
     for (module, owner, members) in index.members.iter().filter(|it| !it.2.is_empty()) {
         let items = index.resolve(module, owner);
         assert!(!items.is_empty(), "cannot find the type {owner:?} of an `impl` in {module}");
