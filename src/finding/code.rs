@@ -1,4 +1,4 @@
-//! The codes of all findings. Documented ones keep their names. The constants are for Weft's own crates.
+//! The codes of all findings, on which users rely. The constants are for Weft's own crates.
 
 macro_rules! codes {
     ($($name:ident = $code:literal,)*) => {
