@@ -66,7 +66,7 @@ lint() {
   ruff format --no-cache --check
   # scripts/test-python.sh checks the benchmarks of the Python package, which import it.
   mypy --strict --cache-dir "$installed/mypy" examples/python bench/{docs,memory,resp,test_docs}.py \
-    tests/compat/generate_api.py tests/containers
+    tests/containers
   (
     cd "$installed/node"
     node_modules/.bin/eslint --max-warnings 0

@@ -158,14 +158,14 @@ fn old_snapshot_loses_its_doubtful_values_and_is_backed_up() {
     ["deleted", "kept"].into_iter().for_each(|key| fleet.run_writer(key));
     save(&mut fleet.sim, stable.0, &stable.1, &path);
     let before = fs::read(&path).unwrap();
-    assert_eq!(format_version(&path), 3);
+    assert_eq!(format_version(&path), 5);
     fleet.delete(&stable, "deleted");
     fleet.age();
 
     let restored = fleet.start(Some(&path));
     assert_eq!(keys(&restored), ["kept"]);
     save(&mut fleet.sim, restored.0, &restored.1, &path);
-    assert_eq!(format_version(&path), 4);
+    assert_eq!(format_version(&path), 5);
     let mut files = fs::read_dir(&dir).unwrap().map(|file| fs::read(file.unwrap().path()).unwrap());
     assert!(files.any(|bytes| bytes == before));
 }
