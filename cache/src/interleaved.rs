@@ -4,8 +4,6 @@
 //! of them is dropped. If any interleaving lets a reader follow a pointer without a guard, the
 //! reader finds freed memory.
 
-#![expect(clippy::new_without_default, reason = "mirrors the interface of `sync`, for tests only")]
-
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -54,11 +52,11 @@ pub const fn thread_index() -> usize {
 impl Guard {
     /// Returns an index that selects a shared counter stripe, because an unshared increment takes
     /// two steps under the scheduler.
-    pub const fn thread(&self) -> usize {
+    pub(crate) const fn thread(&self) -> usize {
         thread_index()
     }
 
-    pub fn defer<R>(&self, run: impl FnOnce() -> R + Send + 'static) {
+    pub(crate) fn defer<R>(&self, run: impl FnOnce() -> R + Send + 'static) {
         EPOCH.with_borrow_mut(|epoch| {
             let waits_for = epoch.active.clone();
             epoch.deferred.push((waits_for, Box::new(move || drop(run()))));
@@ -70,7 +68,7 @@ impl Guard {
     }
 
     /// Does nothing, because deferred work is not batched here.
-    pub const fn collect(&self) {}
+    pub(crate) const fn collect(&self) {}
 
     /// Does nothing, like [`collect`](Self::collect).
     pub(crate) const fn collect_if_due(&self) {}
@@ -184,15 +182,15 @@ impl Home {
 pub(crate) struct SegQueue<T>(Mutex<VecDeque<T>>);
 
 impl<T> SegQueue<T> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Mutex::new(VecDeque::new()))
     }
 
-    pub fn push(&self, item: T) {
+    pub(crate) fn push(&self, item: T) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push_back(item);
     }
 
-    pub fn pop(&self) -> Option<T> {
+    pub(crate) fn pop(&self) -> Option<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
     }
 }
