@@ -4,14 +4,14 @@
 #   scripts/test-full.sh [--no-root] [SUITE...]   by default all of these:
 #
 #   lint            the formatters, linters and type checkers that compile no Rust
-#   clippy          Clippy, the order of layers, and the Rust API of every release
+#   clippy          Clippy, the order of layers, and the Rust programs of 0.1.3
 #   agents          agents with servers, in network namespaces or alone on the machine (root)
 #   units           the unit tests of the stores, brokers, sinks and Redis commands
 #   servers         stores, brokers, sinks, Redis commands and staleness, with real servers
 #   sources         agents that follow PostgreSQL, with standbys, migrations and faults
 #   mysql           the SQL store on the newest MySQL
 #   clusters        brokers, sinks and locks on NATS and Redis clusters that lose a server
-#   compat          the files and public names of all releases
+#   compat          the stored data of every release
 #   python          the Python package, also in real servers with PostgreSQL, and on MySQL
 #   node            the Node.js package, with agents, PostgreSQL, and Rust and Python peers (root)
 #   counts          the instructions of a cache miss
