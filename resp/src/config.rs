@@ -107,6 +107,14 @@ pub(crate) struct DatabaseSet(u16);
 const _: () = assert!(DATABASES <= u16::BITS as usize);
 
 impl DatabaseSet {
+    pub(crate) fn of(is_member: impl Fn(usize) -> bool) -> Self {
+        Self((0..DATABASES).fold(0, |bits, db| bits | u16::from(is_member(db)) << db))
+    }
+
+    pub(crate) const fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
     pub(crate) const fn insert(&mut self, db: usize) {
         self.0 |= 1 << db;
     }

@@ -161,14 +161,15 @@ impl Extension {
         self.id = MemberId(inbox.origin);
         self.is_writing &= !take(&mut inbox.is_written);
         let read_point = ReadPoint { at: self.now(), version: inbox.version };
-        let Standing { is_recovering, is_provisional, is_outdated, spans_regions } = inbox.standing;
+        let Standing { is_recovering, provisional, is_outdated, spans_regions } = inbox.standing;
         let mut update = Update {
             read_point,
             is_discarded: take(&mut inbox.is_discarded),
             was_suspended: take(&mut inbox.was_suspended),
             unreachable: inbox.unreachable.clone(),
             relayed: inbox.relayed.clone(),
-            is_provisional,
+            is_provisional: provisional != 0,
+            provisional,
             spans_regions,
             ..Update::default()
         };

@@ -101,6 +101,9 @@ pub struct Update {
     /// Whether a followed replica has started alone and met no other since. It may then lack values
     /// that other peers have.
     pub is_provisional: bool,
+    /// A bit for each such replica, by its index. Those after the 64th share the last.
+    #[doc(hidden)]
+    pub provisional: u64,
     /// Whether such a replica has learned of other values and is copying them. Compute no writes
     /// meanwhile.
     pub is_outdated: bool,

@@ -20,7 +20,8 @@ use crate::registry::Registry;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Standing {
     pub(crate) is_recovering: bool,
-    pub(crate) is_provisional: bool,
+    /// A bit for each provisional replica. Those after the 64th share the last.
+    pub(crate) provisional: u64,
     pub(crate) is_outdated: bool,
     pub(crate) spans_regions: bool,
 }
@@ -29,13 +30,13 @@ impl Standing {
     /// Returns the state of `followed`, and the highest version that they have seen.
     pub(crate) fn of(followed: &[Followed], service: &ReplicaService, node: &Node) -> (Self, u64) {
         let (mut standing, mut version) = (Self::default(), 0);
-        for Followed(shared) in followed {
+        for (index, Followed(shared)) in followed.iter().enumerate() {
             let Some(replica) = service.replica(&shared.name) else {
                 standing.is_recovering = true;
                 continue;
             };
             standing.is_recovering |= !shared.is_synced() || replica.may_lack_values();
-            standing.is_provisional |= replica.is_provisional();
+            standing.provisional |= u64::from(replica.is_provisional()) << index.min(63);
             standing.is_outdated |= replica.is_holding_writes();
             standing.spans_regions |= replica.spans_regions(node);
             version = version.max(replica.highest_version());

@@ -11,7 +11,7 @@ use weft::extension::{After, Change, ChangeKind, MemberId, Update};
 use super::Engine;
 use super::client::{Client, ClientId, Ending};
 use crate::bugs::Bug;
-use crate::config::{DATABASES, Eviction};
+use crate::config::{DATABASES, DatabaseSet, Eviction};
 use crate::keyspace::{Keyspace, Retention};
 use crate::leader::{Conditions, MAJORITY_WAIT, MINORITY_WAIT, Message, Vacancies};
 
@@ -369,7 +369,10 @@ impl Engine {
         let has_vacancy = all.is_zero()
             && self.progress.vacancies.update(self.election.members().count(), self.now);
         let elements = wait_if(has_vacancy, MAJORITY_WAIT);
-        self.keyspace.retention = Retention { all, elements, inherited, is_shared, awaits_entries };
+        // A database that regions share can meet another replica although the others never do.
+        let alone = DatabaseSet::of(|db| update.provisional & 1 << db != 0);
+        self.keyspace.retention =
+            Retention { all, elements, inherited, alone, is_shared, awaits_entries };
     }
 
     /// Withdraws all writes that a suspension has kept from the mesh. Another agent may have led

@@ -111,7 +111,9 @@ impl Keyspace {
                 collection.pack((packed::len_max(collection.kind()), packed::BYTES_MAX))
         {
             let key = key.clone();
-            self.displaced.has_packed |= self.doubts_restored() && self.is_restored(db, id);
+            if self.doubts_restored() && self.is_restored(db, id) {
+                self.displaced.packed.insert(db);
+            }
             self.pack(&OpenCollection { db, id, key, is_new: false, had_entries: true }, &base);
             self.journal.batch.end_group();
         }

@@ -14,7 +14,7 @@ use super::database::Body;
 use super::layout::{Kind, split_element_key};
 use super::record::Record;
 use crate::bugs::Bug;
-use crate::config::DATABASES;
+use crate::config::{DATABASES, DatabaseSet};
 
 /// The most memory for headers, which is enough for about 50,000.
 const BYTES_MAX: usize = 8 << 20;
@@ -28,11 +28,13 @@ pub(super) struct Displaced {
     contested: BTreeSet<(usize, u64)>,
     /// For each database, the version above which writes were unseen.
     seen_versions: [u64; DATABASES],
-    /// Whether this agent has been a lone starter since the last report.
-    is_alone: bool,
-    has_met_unseen: bool,
-    /// Whether it has run out of memory, and rewritten a restored header to pack its edits.
-    pub(super) has_packed: bool,
+    /// The databases that have been alone, and have not been reported on yet.
+    alone: DatabaseSet,
+    met_unseen: DatabaseSet,
+    /// Those in which a header was not remembered, because of the limit.
+    overflowed: DatabaseSet,
+    /// Those in which memory has run out, so that a restored header was rewritten to pack its edits.
+    pub(super) packed: DatabaseSet,
 }
 
 impl Displaced {
@@ -48,17 +50,29 @@ impl Displaced {
                 header
             });
         }
+        if self.bytes >= BYTES_MAX {
+            self.overflowed.insert(db);
+        }
         self.bytes < BYTES_MAX
+    }
+
+    /// Forgets the databases that are no longer alone.
+    fn forget(&mut self, ended: DatabaseSet) {
+        self.headers.retain(|&(db, _), _| !ended.contains(db));
+        self.bytes = self.headers.values().map(Record::stored_bytes).sum();
+        for set in [&mut self.alone, &mut self.met_unseen, &mut self.overflowed, &mut self.packed] {
+            *set = DatabaseSet::of(|db| set.contains(db) && !ended.contains(db));
+        }
     }
 
     /// Notes an entry that has been stored in the replica.
     #[inline]
     pub(super) fn observe(&mut self, db: usize, entry: &Entry) {
-        if self.is_alone
+        if self.alone.contains(db)
             && entry.version() > self.seen_versions[db]
             && let Some((id, _)) = split_element_key(entry.key())
         {
-            self.has_met_unseen = true;
+            self.met_unseen.insert(db);
             // The keys of long names and of a string's parts have the complement of the ID.
             let ids = [(db, id), (db, !id)].into_iter();
             self.contested.extend(ids.filter(|it| self.headers.contains_key(it)));
@@ -81,7 +95,7 @@ impl Displaced {
 impl Keyspace {
     /// Notes that a command removes a header or shortens its life. Returns whether it may return.
     pub(super) fn displace(&mut self, db: usize, header: &Record) -> bool {
-        self.remembers_headers()
+        self.remembers_headers(db)
             && is_doubtful(self, db, header)
             && self.displaced.remember(db, header)
     }
@@ -89,7 +103,7 @@ impl Keyspace {
     /// Like [`displace`](Self::displace), for all headers of a database.
     pub(super) fn displace_all(&mut self, db: usize) {
         let database = &self.databases[db];
-        if !self.remembers_headers() || database.packed + database.bodies.len() == 0 {
+        if !self.remembers_headers(db) || database.packed + database.bodies.len() == 0 {
             return;
         }
         let mut displaced = take(&mut self.displaced);
@@ -100,16 +114,18 @@ impl Keyspace {
 
     /// Sets the versions that this agent had seen alone. Call it before applying changes.
     pub(crate) fn set_seen_versions(&mut self, version_of: impl Fn(usize) -> u64) {
-        self.displaced.is_alone |= self.remembers_headers();
-        if self.displaced.is_alone {
+        let was_alone = self.displaced.alone;
+        self.displaced.alone =
+            DatabaseSet::of(|db| was_alone.contains(db) || self.remembers_headers(db));
+        if !self.displaced.alone.is_empty() {
             self.displaced.seen_versions = std::array::from_fn(version_of);
         }
     }
 
-    /// Journals the contested headers, and forgets the others once this agent is no longer alone.
+    /// Journals the contested headers, and forgets the others once their database is no longer alone.
     /// The index must reflect all changes so far.
     pub(crate) fn restore_displaced(&mut self) {
-        if !self.displaced.is_alone {
+        if self.displaced.alone.is_empty() {
             return;
         }
         for (db, id) in take(&mut self.displaced.contested) {
@@ -119,31 +135,37 @@ impl Keyspace {
                 self.displaced.headers.insert((db, id), header);
             }
         }
-        if !self.remembers_headers() {
-            self.report_unrestored();
+        let was_alone = self.displaced.alone;
+        let ended = DatabaseSet::of(|db| was_alone.contains(db) && !self.remembers_headers(db));
+        if !ended.is_empty() {
+            self.report_unrestored(ended);
+            self.displaced.forget(ended);
         }
     }
 
-    /// Forgets the headers, and reports what may have been lost for want of others.
-    fn report_unrestored(&mut self) {
-        let Displaced { bytes, has_met_unseen, has_packed, .. } = take(&mut self.displaced);
-        let bodies = self.databases.iter().flat_map(|database| database.bodies.values());
+    /// Reports what some databases may have lost for want of headers.
+    fn report_unrestored(&mut self, ended: DatabaseSet) {
+        let Displaced { met_unseen, overflowed, packed, .. } = self.displaced;
+        let contested = (0..DATABASES).filter(|&db| ended.contains(db) && met_unseen.contains(db));
+        let has_overflowed = contested.clone().any(|db| overflowed.contains(db));
+        let has_packed = contested.clone().any(|db| packed.contains(db));
+        let bodies = contested.flat_map(|db| self.databases[db].bodies.values());
         let headless =
             bodies.filter(|it| it.owners.is_empty() && !it.is_inherited && !it.is_empty());
-        if has_met_unseen && bytes >= BYTES_MAX {
+        if has_overflowed {
             self.report_lone_start(
                 "while it was alone, this agent expired, flushed or replaced too many restored \
                  Redis collections to keep what other agents had added to them"
                     .to_owned(),
             );
-        } else if has_met_unseen && let count @ 1.. = headless.count() {
+        } else if let count @ 1.. = headless.count() {
             // Headers do not survive a restart, and only the other agents know which have expired.
             self.report_lone_start(format!(
                 "other agents have elements of {count} Redis collections that no key names; unless \
                  their keys had expired, this agent removed or replaced them while it was alone, \
                  and the elements are lost"
             ));
-        } else if has_met_unseen && has_packed {
+        } else if has_packed {
             // A newer header replaces the packed one, but not the entries that packing has deleted.
             self.report_lone_start(
                 "while it was alone, this agent ran out of memory and packed restored Redis \
@@ -195,8 +217,8 @@ impl Keyspace {
         true
     }
 
-    fn remembers_headers(&self) -> bool {
-        !self.retention.inherited.is_zero() && !Bug::ForgetsDisplaced.is(self.bug)
+    fn remembers_headers(&self, db: usize) -> bool {
+        self.retention.alone.contains(db) && !Bug::ForgetsDisplaced.is(self.bug)
     }
 }
 

@@ -11,7 +11,7 @@ use super::undo::Step;
 impl Keyspace {
     /// Returns whether a lone starter has restored this collection, perhaps from an old snapshot.
     pub(super) fn is_restored(&self, db: usize, id: u64) -> bool {
-        !self.retention.inherited.is_zero()
+        self.retention.alone.contains(db)
             && self.databases[db].bodies.get(&id).is_some_and(|body| body.is_inherited)
     }
 
@@ -31,7 +31,7 @@ impl Keyspace {
     /// Deletes the elements of a restored collection, but not its header. Returns `false` if the
     /// key is anything else.
     pub(super) fn empty_restored(&mut self, db: usize, key: &[u8]) -> bool {
-        if self.retention.inherited.is_zero() {
+        if !self.retention.alone.contains(db) {
             return false;
         }
         let is_inherited = self.databases[db].table.get(key).is_some_and(Record::is_inherited);

@@ -6,7 +6,7 @@ use super::record::NEVER;
 use super::table::SHARDS;
 use super::undo::Step;
 use super::{Keyspace, millis};
-use crate::config::{DATABASES, Events, Eviction};
+use crate::config::{DATABASES, DatabaseSet, Events, Eviction};
 
 /// The number of keys per database among which an eviction picks the least recently used.
 const EVICTION_SAMPLES: usize = 10;
@@ -31,6 +31,8 @@ pub(crate) struct Retention {
     pub(crate) elements: Duration,
     /// For what was already in the replica when the index was built, if it is longer.
     pub(crate) inherited: Duration,
+    /// The databases that have opened alone, and have met no other replica since.
+    pub(crate) alone: DatabaseSet,
     /// Whether there are other agents. They may have replaced this leader without its knowledge.
     pub(crate) is_shared: bool,
     /// Whether entries can arrive apart from their groups, by anti-entropy or from another region.

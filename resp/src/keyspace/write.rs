@@ -189,7 +189,7 @@ impl Keyspace {
         [a, b].into_iter().for_each(|db| self.displace_all(db));
         self.databases.swap(a, b);
         self.undo.record_swap(a, b);
-        let is_alone = !self.retention.inherited.is_zero();
+        let is_alone = self.retention.alone.contains(a) || self.retention.alone.contains(b);
         for db in [a, b] {
             self.touched.database(db);
             self.journal.batch.clear(db);

@@ -24,25 +24,53 @@ fn linked(bug: Option<Bug>) -> (Fleet, [Gateway; 2]) {
 /// Starts `eu` with the default settings on host 0, and `us` on host 1.
 fn link(in_us: Config, bug: Option<Bug>) -> (Fleet, [Gateway; 2]) {
     let (mut sim, mut engines) = (Sim::new(1), Vec::new());
-    let regions = [("eu", "us", Config::default()), ("us", "eu", in_us)];
-    let gateways = regions.map(|(name, other, config)| {
-        let peer = sim.start_mesh(Mesh::builder("shop").name(name).region(name).separate_regions());
+    let gateways = [("eu", Config::default()), ("us", in_us)].map(|(name, config)| {
+        let peer = start_peer(&mut sim, name);
         let mut engine = start_engine(&mut sim, peer, config, engines.len() as u64);
         engine.election.bug = bug;
         engine.keyspace.bug = bug;
         engines.push(engine);
-        let mesh = sim.mesh(peer);
-        let gateway =
-            Gateway::builder(&mesh).carry(["redis0"]).link(other, Key::from_bytes([7; 32]));
-        let gateway = match name {
-            "eu" => gateway.listen(([0, 0, 0, 0], 7990).into()),
-            _ => gateway.dial(other, "eu:7990"),
-        };
-        sim.block_on(gateway.start()).unwrap()
+        start_gateway(&mut sim, peer)
     });
     let mut fleet = Fleet::of(sim, engines);
     fleet.run_for(seconds(5));
     (fleet, gateways)
+}
+
+fn start_peer(sim: &mut Sim, region: &str) -> PeerAt {
+    sim.start_mesh(Mesh::builder("shop").name(region).region(region).separate_regions())
+}
+
+fn start_gateway(sim: &mut Sim, peer: PeerAt) -> Gateway {
+    let mesh = sim.mesh(peer);
+    let key = Key::from_bytes([7; 32]);
+    let gateway = Gateway::builder(&mesh).carry(["redis0"]);
+    let gateway = match &*mesh.name() {
+        "eu" => gateway.link("us", key).listen(([0, 0, 0, 0], 7990).into()),
+        _ => gateway.link("eu", key).dial("eu", "eu:7990"),
+    };
+    sim.block_on(gateway.start()).unwrap()
+}
+
+/// Restarts the only agent of `eu` from a snapshot of database 0.
+fn restart_eu(fleet: &mut Fleet, gateway: Gateway) -> Gateway {
+    let (sim, directory) = (&mut fleet.sim, tempfile::tempdir().unwrap());
+    let path = directory.path().join("redis0");
+    let old = sim.live().next().unwrap();
+    let database = sim.replicated(old, "redis0", 1 << 20);
+    sim.block_on(database.snapshot()).unwrap().write_to(&path).unwrap();
+    drop(gateway);
+    sim.leave(old);
+    sim.run_for(seconds(5));
+
+    let peer = start_peer(sim, "eu");
+    let _restored = sim.replicated_from(peer, "redis0", 1 << 20, &path).unwrap();
+    fleet.engines[0] = start_engine(sim, peer, Config::default(), 2);
+    // The agent serves alone before its link is up.
+    fleet.run_for(seconds(5));
+    let gateway = start_gateway(&mut fleet.sim, peer);
+    fleet.run_for(seconds(15));
+    gateway
 }
 
 fn start_engine(sim: &mut Sim, peer: PeerAt, config: Config, seed: u64) -> Engine {
@@ -177,5 +205,22 @@ fn packing_waits_for_the_first_notice_of_another_region() {
         assert_eq!(is_packing(&fleet, 0), is_linked);
         fleet.run_for(wait);
         assert!(is_packing(&fleet, 0));
+    }
+}
+
+#[test]
+fn restarted_agent_trusts_a_database_that_it_has_compared_with_another_region() {
+    let (mut fleet, [gateway, _in_us]) = link(Config::default(), None);
+    let us = fleet.connect_to(1).unwrap();
+    repeat(&mut fleet, us, "HSET shortened a 1;HSET replaced a 1", 1);
+    // Its other databases are not shared, so they never meet another replica.
+    let _gateway = restart_eu(&mut fleet, gateway);
+    let eu = fleet.connect_to(0).unwrap();
+    repeat(&mut fleet, eu, "EXPIRE shortened 900", 1);
+    repeat(&mut fleet, us, "HSET shortened b 2", 1);
+    write_concurrently(&mut fleet, [us, eu], ["HSET replaced b 2", "SET replaced later"]);
+    for client in [eu, us] {
+        assert!(fleet.run(client, "TTL shortened").starts_with(":8"));
+        assert_eq!(fleet.run(client, "HLEN shortened;GET replaced"), ":2 $5 later");
     }
 }
