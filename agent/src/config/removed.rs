@@ -51,7 +51,10 @@ fn problem(name: &str, spell: impl Fn(&str) -> String) -> Option<String> {
     let (key, successor) = SETTINGS.into_iter().find(|(key, _)| spell(key) == name)?;
     Some(match successor {
         Some(successor) => {
-            format!("the setting {key} was removed; use {} instead", spell(successor))
+            let successor = spell(successor);
+            format!(
+                "the setting {key} was removed; use {successor} instead, and delete the old setting"
+            )
         }
         None => format!("the setting {key} is no longer needed; remove it"),
     })
