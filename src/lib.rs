@@ -50,7 +50,8 @@
 //!   finds a gap fetches the missing records from any peer that has them. If none does, it flushes
 //!   the entries that they could have affected.
 //! - **Consistency.** Caches are eventually consistent. [`ConsistencyToken`] adds read-your-writes,
-//!   [`Acked`] waits for other peers, and [`CacheBuilder::max_staleness`] bounds the age of a hit.
+//!   [`Acked`](invalidation::Acked) waits for other peers, and [`CacheBuilder::max_staleness`]
+//!   bounds the age of a hit.
 //! - **Replicated namespaces.** [`Replicated`] keeps a full copy of its values on every replica,
 //!   with no database behind it. Concurrent writes resolve by last-writer-wins, merge as CRDTs,
 //!   or remain as siblings with a [`VectorClock`] each.

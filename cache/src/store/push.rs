@@ -38,7 +38,7 @@ impl Replacement {
 impl<V: Send + Sync + 'static> Store<V> {
     /// Invalidates a key whose new value has the given source version.
     ///
-    /// A newer cached value stays, and any other is removed. Returns a [`Replacement`] if the
+    /// A newer cached value stays, and any other is removed. Returns a `Replacement` if the
     /// removed value was older and had no tags. Without
     /// [`version_of`](crate::Settings::version_of), the entry is always removed.
     pub fn outdate(&self, hash: KeyHash, key: &[u8], version: u64) -> Option<Replacement> {

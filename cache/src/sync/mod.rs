@@ -72,7 +72,7 @@ pub(crate) fn pin() -> Guard {
     }
 }
 
-/// Returns [`Guard::thread`] without pinning.
+/// Returns `Guard::thread` without pinning.
 #[inline]
 pub fn thread_index() -> usize {
     SLOT.get().map_or_else(|| pin_first().thread(), Slot::index)

@@ -45,7 +45,7 @@ fn start_gateway(sim: &mut Sim, peer: PeerAt) -> Gateway {
     let mesh = sim.mesh(peer);
     let key = Key::from_bytes([7; 32]);
     let gateway = Gateway::builder(&mesh).carry(["redis0"]);
-    let gateway = match &*mesh.name() {
+    let gateway = match mesh.name() {
         "eu" => gateway.link("us", key).listen(([0, 0, 0, 0], 7990).into()),
         _ => gateway.link("eu", key).dial("eu", "eu:7990"),
     };
