@@ -35,6 +35,10 @@
 //! The wire format is specified in `proto/WIRE.md`. Citations such as W-5 refer to its rules.
 
 #![forbid(unsafe_code)]
+#![expect(
+    rustdoc::private_intra_doc_links,
+    reason = "the modules are hidden, so only contributors read them, with private items"
+)]
 
 mod admit;
 #[doc(hidden)]
