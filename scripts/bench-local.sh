@@ -69,7 +69,7 @@ for server in nats-server redis-server; do
 done
 
 case "${1-}" in
-  cluster | brokers | replicated | held | reads | regions | scaling | dashboard | idle | help) ;;
+  cluster | brokers | replicated | reads | regions | scaling | dashboard | idle | help) ;;
   *) set -- cluster "$@" ;;
 esac
 [[ -z ${WEFT_BENCH_BINARY:-} ]] || exec "$WEFT_BENCH_BINARY" "$@"

@@ -66,7 +66,7 @@ fn replicated_reports_every_field_and_compares_writes_with_redis() {
 
 #[test]
 fn replicated_writes_only_splits_large_values_into_smaller_batches() {
-    let table = run("held --writes-only --writes 300 --bytes 4000 --rounds 1", None);
+    let table = run("replicated --writes-only --writes 300 --bytes 4000 --rounds 1", None);
     assert!(table.contains("writes in batches: weft / redis"), "{table}");
     assert!(!table.contains("per entry"), "{table}");
 }
