@@ -97,14 +97,12 @@ impl Regions {
 
     /// Returns whether the leader of another region may unpack the collections that it receives.
     pub(super) fn has_unpacking_region(&self, now: Duration) -> bool {
+        // Only time tells a region that has yet to answer from one that does not exist.
+        let awaits_notices =
+            self.has_notices_since.is_none_or(|since| now < since + FIRST_NOTICE_WAIT);
         let notices = self.notices.iter().flatten();
-        let mut others =
-            notices.filter(|(region, _)| Some(*region) != self.own.as_ref()).peekable();
-        if others.peek().is_none() {
-            // Only time tells a region whose databases are empty from one that does not exist.
-            return self.has_notices_since.is_none_or(|since| now < since + FIRST_NOTICE_WAIT);
-        }
-        others.any(|(_, (notice, _))| !notice.keeps_packed)
+        let mut others = notices.filter(|(region, _)| Some(*region) != self.own.as_ref());
+        awaits_notices || others.any(|(_, (notice, _))| !notice.keeps_packed)
     }
 }
 

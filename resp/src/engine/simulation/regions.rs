@@ -93,6 +93,13 @@ fn write_concurrently(fleet: &mut Fleet, [eu, us]: [Connection; 2], [in_eu, in_u
     fleet.run_for(seconds(10));
 }
 
+/// Writes the first key, and lets the regions exchange their notices.
+fn start_packing(fleet: &mut Fleet, client: Connection) {
+    fleet.run(client, "SET first v");
+    fleet.run_for(seconds(7));
+    assert!(is_packing(fleet, 0) && is_packing(fleet, 1));
+}
+
 fn is_packing(fleet: &Fleet, agent: usize) -> bool {
     fleet.engines[agent].keyspace.packing != Packing::Never
 }
@@ -141,9 +148,8 @@ fn concurrent_edits_of_a_packed_collection_merge() {
     let merges = |bug| {
         let (mut fleet, _gateways) = link(Config::default(), bug);
         let clients = [0, 1].map(|agent| fleet.connect_to(agent).unwrap());
-        repeat(&mut fleet, clients[0], "SET first v", 1);
+        start_packing(&mut fleet, clients[0]);
         repeat(&mut fleet, clients[0], "HSET h a 1 b 1 c 1 d 1;SADD s a b", 1);
-        assert!(is_packing(&fleet, 0) && is_packing(&fleet, 1));
         let in_eu = "HSET h a 2 e 2;HDEL h c;EXPIRE h 900;SREM s a;SADD s c";
         let in_us = "HSET h b 3;HDEL h d;SREM s b;SADD s d";
         write_concurrently(&mut fleet, clients, [in_eu, in_us]);
@@ -161,7 +167,7 @@ fn refilling_a_deleted_collection_restores_no_removed_element() {
     let stays_removed = |bug| {
         let (mut fleet, _gateways) = link(Config::default(), bug);
         let clients = [0, 1].map(|agent| fleet.connect_to(agent).unwrap());
-        repeat(&mut fleet, clients[0], "SET first v", 1);
+        start_packing(&mut fleet, clients[0]);
         repeat(&mut fleet, clients[0], "SADD s removed;SREM s removed", 1);
         write_concurrently(&mut fleet, clients, ["DEL s", "SADD s new"]);
         clients.into_iter().all(|client| fleet.run(client, "SMEMBERS s") == "*1 $3 new")
@@ -178,7 +184,7 @@ fn no_region_packs_while_an_agent_of_0_1_3_would_unpack() {
     fleet.engines.push(engine);
     fleet.run_for(seconds(5));
     let eu = fleet.connect_to(0).unwrap();
-    repeat(&mut fleet, eu, "SET key v", 1);
+    start_packing(&mut fleet, eu);
     let follower = fleet.engines[1].election.members().next().unwrap();
     let (setting, default) = UNPACKS_SHARED;
     for (value, packs) in [(default, false), ("true", true)] {
@@ -191,19 +197,19 @@ fn no_region_packs_while_an_agent_of_0_1_3_would_unpack() {
 }
 
 #[test]
-fn packing_waits_for_the_first_notice_of_another_region() {
-    for (is_linked, wait) in [(true, seconds(1)), (false, seconds(6))] {
+fn packing_waits_for_the_first_notices_of_other_regions() {
+    for is_linked in [true, false] {
         let (mut fleet, _gateways) = link(Config::default(), None);
         if !is_linked {
             fleet.sim.split(&[0], &[1], true);
         }
         let eu = fleet.connect_to(0).unwrap();
-        // While the databases are empty, the other region may run 0.1.3 unnoticed.
+        // While the databases are empty, another region may run 0.1.3 unnoticed.
         assert!(!is_packing(&fleet, 0));
         fleet.run(eu, "SET first v");
-        fleet.run_for(seconds(1));
-        assert_eq!(is_packing(&fleet, 0), is_linked);
-        fleet.run_for(wait);
+        fleet.run_for(seconds(3));
+        assert!(!is_packing(&fleet, 0), "a slower region may yet answer");
+        fleet.run_for(seconds(4));
         assert!(is_packing(&fleet, 0));
     }
 }
