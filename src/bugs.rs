@@ -219,7 +219,7 @@ impl CausalBug {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StalenessBug {
-    /// An announcement succeeds once it is queued.
+    /// A write does not wait for the acknowledgement of its intent.
     AnnouncesWithoutAck,
     /// A new cache does not make up for the repeats of earlier records.
     NoInitialClear,
@@ -255,8 +255,42 @@ pub enum StalenessBug {
     HedgesEveryLoad,
     /// A load within an open write of its key is cached and shared.
     SharesUncommitted,
-    /// `begin_write` ignores `announce_writes`.
+    /// A write publishes no intent.
     BeginsUnannounced,
+    /// A receiver applies an intent as an invalidation.
+    IntentsInvalidate,
+    /// An intent is resolved while the record of its commit is still queued.
+    ResolvesEarly,
+    /// A receiver keeps the intents that have been resolved.
+    IgnoresResolutions,
+    /// A receiver keeps an intent that arrives after its resolution.
+    IgnoresOldestOpen,
+    /// Every holder of an intent publishes its rounds.
+    EveryHolderPublishes,
+    /// Only the survivor of the first rank publishes rounds, whether or not it holds the intent.
+    OnlyFirstRankPublishes,
+    /// A receiver forgets the intents of a writer that was wrongly declared down.
+    VerdictResolves,
+    /// A dropped write resolves its intent before its last round.
+    DropResolves,
+    /// A write that stays open is never published.
+    TrustsOpenWrites,
+    /// An open intent is not published again for a peer that joins.
+    SkipsJoiners,
+    /// A cache repeats nothing by default.
+    NoDefaultRepeat,
+    /// The default repeat has the costs of an explicit one.
+    StrictByDefault,
+    /// The key of a write or push is not repeated.
+    ForgetsWrittenKeys,
+    /// A cache has no default time to live.
+    NeverExpires,
+    /// A guard ignores the loads that overlap it.
+    GuardIgnoresLoads,
+    /// Every load during a write of its key is private.
+    AllLoadsPrivate,
+    /// A call that can attach tags gets a value from one that cannot.
+    ServesPlainValues,
 }
 
 thread_local! {

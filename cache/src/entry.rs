@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::clock::{Clock, Tick};
 use super::error::NotStored;
-use super::fence::{is_from_other_region, is_unattached};
+use super::fence::{is_from_other_region, is_plain, is_unattached};
 use super::raw::NodeRef;
 
 /// Maximum number of tags on one entry.
@@ -13,6 +13,8 @@ pub const TAGS_MAX: usize = 64;
 /// Stands for the mark of an [unattached](crate::Ticket::unattached) entry outside its store, where
 /// earlier releases take it for an ordinary tag.
 pub(crate) const UNATTACHED_TAG: u32 = 0x7fff_ffff;
+/// The same for a [plain](Entry::is_plain) entry.
+pub(crate) const PLAIN_TAG: u32 = 0x7fff_fffe;
 
 /// Per-entry options that supplement the namespace's settings.
 #[derive(Clone, Copy, Debug, Default)]
@@ -137,8 +139,18 @@ impl<'a, V> Entry<'a, V> {
         let mut tags = self.tags().to_vec();
         if is_unattached(self.node.fence_seq()) && tags.last() != Some(&UNATTACHED_TAG) {
             tags.push(UNATTACHED_TAG);
+        } else if self.is_plain() && tags.len() < TAGS_MAX {
+            tags.push(PLAIN_TAG);
         }
         tags
+    }
+
+    /// Returns `true` if the value came from a load that had no way to attach tags.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        is_plain(self.node.fence_seq())
     }
 
     /// Returns numbers that change when the key is loaded again after an invalidation or expiry.

@@ -88,7 +88,7 @@ pub use raw::prefetch;
 #[doc(hidden)]
 pub use removal::{Removal, RemovalCause, is_foreign};
 #[doc(hidden)]
-pub use settings::{CAPACITY_MAX, Settings};
+pub use settings::{CAPACITY_MAX, DefaultTtl, Settings};
 #[doc(hidden)]
 pub use stats::CacheStats;
 #[doc(hidden)]

@@ -26,6 +26,8 @@ pub struct KeyPolicy {
     pub ttl_max: Option<Duration>,
     /// Largest fraction of the time to live, from 0 to 1, that is subtracted at random.
     pub jitter: Option<f32>,
+    /// Whether the entry may be the only copy, and so has no default time to live.
+    pub is_local: bool,
 }
 
 /// Policy settings that also apply to existing entries.

@@ -26,6 +26,15 @@ pub(crate) struct Bugs {
     pub(crate) pushes_blind: bool,
 }
 
+/// The lifetime of entries for which nothing else sets an expiry.
+#[derive(Clone, Copy, Debug)]
+pub struct DefaultTtl {
+    /// The time to live, in nanoseconds.
+    pub nanos: u64,
+    /// See [`Settings::jitter`].
+    pub jitter: f32,
+}
+
 /// Configuration of a [`Store`](super::Store).
 pub struct Settings<V> {
     /// Maximum number of entries, from 1 to [`CAPACITY_MAX`]. Defaults to 1,000,000.
@@ -34,6 +43,8 @@ pub struct Settings<V> {
     pub weigher: Option<(Weigher<V>, u64)>,
     /// Default time to live. An entry can override it.
     pub ttl: Option<Duration>,
+    /// Applies to entries that have no time to live, time to idle or lease.
+    pub default_ttl: Option<DefaultTtl>,
     /// Time to idle: how long an entry is kept without being read. The time to live still applies.
     pub idle: Option<Duration>,
     /// Adaptive time to live: the factor applied on each hit, and the maximum lifetime.
@@ -80,6 +91,7 @@ impl<V: 'static> Settings<V> {
             capacity: CAPACITY_DEFAULT,
             weigher: None,
             ttl: None,
+            default_ttl: None,
             idle: None,
             growth: None,
             jitter: 0.0,

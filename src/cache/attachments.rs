@@ -3,7 +3,7 @@
 //! A value that names none keeps those of the entry that it replaces. A written one is also
 //! [unattached](Ticket::unattached), because a load of the new value might attach others.
 
-use weft_cache::{EntryMeta, Ticket, Usage};
+use weft_cache::{Entry, EntryMeta, Ticket, Usage};
 use weft_proto::id::KeyHash;
 
 use super::Shared;
@@ -28,7 +28,6 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         let mut meta = options.meta(&mut tags, &self.publisher, lease);
         if options.has_tags() {
             self.store.note_usage(Usage::LoadsAttach);
-            self.store.note_usage(Usage::WritesOmit);
         } else if !options.states_tags() {
             ticket = self.store.ticket_for_load(ticket, (hash, kept), could_attach);
             meta.tags = kept;
@@ -41,20 +40,35 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     pub(super) fn with_write_meta<R>(
         &self,
         (options, kept): (&EntryOptions, &[u32]),
-        (mut ticket, hashes): (Ticket, impl Iterator<Item = KeyHash>),
+        ticket: Ticket,
         store: impl FnOnce(Ticket, EntryMeta<'_>) -> R,
     ) -> R {
         let lease = move |name: &[u8]| self.store.lease_tag(name, ticket);
         let mut tags = None;
         let mut meta = options.meta(&mut tags, &self.publisher, lease);
-        if options.has_tags() {
-            self.store.note_usage(Usage::WritesAttach);
-        }
-        if !options.states_tags() && !StalenessBug::StripsAttachments.is_injected() {
-            ticket = self.store.ticket_for_write(ticket, hashes, kept);
+        let states_tags = options.states_tags() || StalenessBug::StripsAttachments.is_injected();
+        if !states_tags {
             meta.tags = kept;
         }
-        store(ticket, meta)
+        store(self.store.ticket_for_write(ticket, states_tags), meta)
+    }
+
+    /// Returns `true` if a call that can attach tags must load the entry's key again.
+    #[inline]
+    pub(crate) fn lacks_tags(&self, entry: &Entry<'_, V>) -> bool {
+        self.store.lacks_tags(entry) && !StalenessBug::ServesPlainValues.is_injected()
+    }
+
+    /// Looks up a key for a call that can attach tags.
+    #[inline(always)]
+    pub(super) fn get_with_tags(&self, hash: KeyHash, key: &[u8]) -> Option<V> {
+        self.store.with(hash, key, |entry| {
+            if self.lacks_tags(&entry) {
+                self.store.count_miss();
+                return None;
+            }
+            Some(entry.value().clone())
+        })?
     }
 
     pub(super) fn warn_of_unreached_values(&self) {

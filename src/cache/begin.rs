@@ -1,10 +1,10 @@
-//! The beginning of every write: the wait for its queue slots, and its announcement.
+//! The beginning of every write: the wait for its queue slots, and for a peer to have its intent.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use weft_cache::Ticket;
 use weft_proto::wire::note::Note;
@@ -12,13 +12,12 @@ use weft_proto::wire::note::Note;
 use super::handle::Cache;
 use super::open_write::{Keys, OpenWrite, WriteSpans};
 use super::tiering::Admitted;
-use crate::bugs::StalenessBug;
+use crate::ops::{SilentPeers, acknowledged};
 use crate::publish::WriteSlot;
 use crate::trace;
 
-/// A write that waits for the acknowledgement of its announcement. The mutex is never locked, and
-/// only keeps the request `Sync`.
-type Announcing<V, K> = Box<Mutex<BoxFuture<'static, OpenWrite<V, K>>>>;
+/// A write that waits for the acknowledgement of its intent.
+type Announcing<V, K> = Pin<Box<dyn Future<Output = OpenWrite<V, K>> + Send + Sync>>;
 
 /// The part of a request to begin a write that does not depend on its keys.
 pub(super) struct Begin<'a, V: Clone + Send + Sync + 'static, K: Keys<V>> {
@@ -47,44 +46,43 @@ impl<'a, V: Clone + Send + Sync + 'static, K: Keys<V>> Begin<'a, V, K> {
     ) -> OpenWrite<V, K> {
         let (mut annotation, admitted) = (self.annotation.take(), self.admitted.take());
         let spans = WriteSpans::start(&mut annotation, self.cache.namespace(), admitted.as_deref());
-        let (shared, announced_at) = (self.cache.handles.for_operation(), 0.into());
-        let is_open = true;
-        OpenWrite {
-            shared,
+        let write = OpenWrite {
+            shared: self.cache.handles.for_operation(),
             keys,
             ticket,
             kept_tags,
             slot,
-            is_open,
+            is_open: true,
             annotation,
             admitted,
             spans,
-            announced_at,
+            intent: OnceLock::new(),
+            guard: None,
+        };
+        if write.needs_intent() {
+            write.open_intent();
         }
+        write
     }
 
+    /// Returns `false` if blocking for an acknowledgement would stop the peer that must receive it.
+    pub(super) fn can_block(&self) -> bool {
+        !self.cache.registry().is_simulated()
+    }
+
+    /// Takes the write that has just begun, if any, and returns it once a peer has its intent.
     #[inline]
-    pub(super) fn announces(&self) -> bool {
-        self.cache.announces_writes() && !StalenessBug::BeginsUnannounced.is_injected()
-    }
-
-    /// Starts to announce a write that has just begun.
-    #[cold]
-    pub(super) fn announce(&mut self, mut write: OpenWrite<V, K>) {
-        // The source cannot change before the caller has the write.
-        write.is_open = false;
-        self.announcing = Some(Box::new(Mutex::new(Box::pin(async move {
-            // A failure is counted and logged.
-            let _ = write.announce().await;
-            write.is_open = true;
-            write
-        }))));
-    }
-
-    #[cold]
-    pub(super) fn poll_announced(&mut self, context: &mut Context<'_>) -> Poll<OpenWrite<V, K>> {
+    pub(super) fn poll_announced(
+        &mut self,
+        begun: Option<OpenWrite<V, K>>,
+        context: &mut Context<'_>,
+    ) -> Poll<OpenWrite<V, K>> {
+        match begun {
+            Some(write) if write.intent.get().is_none() => return Poll::Ready(write),
+            Some(write) => self.announcing = Some(announcing(write)),
+            None => {}
+        }
         let announcing = self.announcing.as_mut().expect("invariant: the write has begun");
-        let announcing = announcing.get_mut().unwrap_or_else(PoisonError::into_inner);
         let write = ready!(announcing.as_mut().poll(context));
         self.announcing = None;
         Poll::Ready(write)
@@ -94,4 +92,18 @@ impl<'a, V: Clone + Send + Sync + 'static, K: Keys<V>> Begin<'a, V, K> {
         let registry = self.cache.registry();
         Some(registry.mailbox().timer(&registry.time(), self.timeout?))
     }
+}
+
+fn announcing<V: Clone + Send + Sync + 'static, K: Keys<V>>(
+    mut write: OpenWrite<V, K>,
+) -> Announcing<V, K> {
+    // The source cannot change before the caller has the write.
+    write.is_open = false;
+    let wait = acknowledged(&write.shared.registry, write.open_intent(), SilentPeers::Skip);
+    Box::pin(async move {
+        // A failure is counted and logged.
+        let _ = wait.await;
+        write.is_open = true;
+        write
+    })
 }

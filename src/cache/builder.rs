@@ -31,7 +31,7 @@ const AUDIT_NAME_CHARS_MAX: usize = 64;
 /// Configures and creates a [`Cache`].
 ///
 /// Returned by [`Mesh::cache_builder`](crate::Mesh::cache_builder). By default a cache holds up to
-/// 1,000,000 entries, which never expire.
+/// 1,000,000 entries, which expire after five minutes.
 ///
 /// # Examples
 ///
@@ -177,7 +177,11 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
-    /// Sets how long an entry stays valid after it is stored. By default, entries never expire.
+    /// Sets how long an entry stays valid after it is stored. [`Duration::MAX`] means for ever.
+    ///
+    /// The default is 300 seconds, with a [jitter](Self::jitter) of a tenth, which limits how long a
+    /// missed invalidation leaves an old value. It does not apply to entries with a time to idle or a
+    /// lease, or to [local](Self::local) caches and keys.
     ///
     /// An entry may expire up to 27 ms early. Its time keeps running while the process is
     /// paused. Time is measured by the system clock, which can run up to 10% slow while a time
@@ -285,7 +289,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
-    /// Shortens each time to live by a random fraction of at most `part`. Defaults to 0.
+    /// Shortens each time to live by a random fraction of at most `part`. Defaults to 0, or
+    /// to 0.1 for the default time to live.
     ///
     /// Jitter keeps entries that were stored together from expiring together. `part` must be
     /// between 0 and 1.
@@ -327,40 +332,39 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         Self { horizon: Some(horizon), ..self.max_staleness(max) }
     }
 
-    /// Applies every invalidation again after `delay`, from 100 ms to 60 s. Off by default.
+    /// Sets when every invalidation is applied again: after 100 ms to 60 s, or never with zero.
     ///
-    /// The repeat removes old values that were reloaded from a lagging database replica. With
-    /// [announcements](crate::Write::announce), it also covers writers that die after their commit.
-    /// Choose a delay above the replica lag plus the time from an announcement to its commit.
+    /// The repeat removes old values that were reloaded from a lagging database replica, or before a
+    /// commit that followed its invalidation. It is due within 1.25 times the delay plus 0.2 s.
+    /// Repeats are not published, so set the delay in every process that reads the namespace, and on
+    /// all caches whose loaders read each other. Pending repeats take up to 4 MiB, or about 400,000
+    /// keys per delay.
     ///
-    /// Repeats are not published, so every process that reads the namespace needs this setting.
-    /// Caches whose loaders read each other need the same delay. A repeat is due within 1.25 times
-    /// the delay plus 0.2 s, and the old value can be served until then.
+    /// The default is 5 s, and costs one more load of a changed key. Setting a delay also closes the
+    /// default's gaps, for more loads:
     ///
-    /// Hits cost the same, but each peer reloads a changed key once more, even if it wrote or was
-    /// pushed the value, and `once_per_cluster` shares fewer loads. The cache is also emptied one
-    /// delay after it is built or its peer joins, and the warm-up of a store-backed cache waits for
-    /// that. Pending repeats take up to 4 MiB, or about 400,000 keys per delay. The excess is
-    /// repeated as an invalidation of the whole cache.
-    ///
-    /// [Local](Self::local) caches and [warm restarts](crate::MeshBuilder::resume) refuse this
-    /// setting.
+    /// | | By default | With a delay |
+    /// | --- | --- | --- |
+    /// | A written or pushed value | Stays | Is removed by its repeat |
+    /// | A new cache | Keeps its values | Is emptied once, which a store's warm-up waits for |
+    /// | Repeats that do not fit | Are dropped | Empty the cache |
+    /// | `once_per_cluster` | Has no repeats | Shares fewer loads |
+    /// | A standalone mesh | Has no repeats | Has repeats |
+    /// | A [warm restart](crate::MeshBuilder::resume) | Has repeats | Is refused |
+    /// | A [local](Self::local) cache | Has no repeats | Is refused |
     #[doc(alias("double_delete", "replica_lag"))]
     pub const fn repeat_after(mut self, delay: Duration) -> Self {
         self.config.repeat_after = Some(delay);
         self
     }
 
-    /// [Announces](crate::Write::announce) every write as it begins, so that other peers remove the
-    /// old value even if this process dies. Requires [`repeat_after`](Self::repeat_after), whose
-    /// delay must then span the whole write.
+    /// Sets whether each write publishes an [intent](crate::Write#intents). Defaults to `true`.
     ///
-    /// Beginning a write waits for one acknowledgement, except with `try_now`. If none arrives in a
-    /// second, the write continues. That is logged, and counted in
-    /// `weft_announcements_failed_total`. Other peers remove their copies even if the write is then
-    /// cancelled.
-    pub const fn announce_writes(mut self) -> Self {
-        self.config.announce_writes = Some(true);
+    /// An intent costs a round trip, about ten times the CPU time of a write without one, and is sent
+    /// regardless of the [send interval](crate::MeshBuilder::send_interval). Without it, a process that
+    /// dies just after its commit leaves the old value cached until it expires.
+    pub const fn write_intents(mut self, is_enabled: bool) -> Self {
+        self.config.write_intents = Some(is_enabled);
         self
     }
 
@@ -555,7 +559,10 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
             NamespaceRef::new(&self.namespace, config.full_keys == Some(true), is_local)?;
         let capacity = config.capacity.unwrap_or(settings.capacity);
         settings.capacity = capacity;
-        (settings.ttl, settings.idle, settings.growth) = (config.ttl, config.idle, config.growth);
+        settings.ttl = config.ttl.filter(|&ttl| ttl != Duration::MAX);
+        settings.default_ttl = config.default_ttl(is_local);
+        settings.idle = config.idle;
+        settings.growth = config.growth;
         settings.jitter = config.jitter.unwrap_or(0.0);
         settings.is_foreign &= config.drop_inline != Some(true);
         (settings.keeps_stale, settings.grace) = (config.keeps_stale == Some(true), config.grace);

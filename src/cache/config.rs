@@ -8,14 +8,18 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use weft_cache::AdaptiveTtl;
+use weft_cache::{AdaptiveTtl, DefaultTtl};
 
 use super::tiering::IMMEDIATE_TIMEOUT_DEFAULT;
-use crate::registry::{REPEAT_SLOT, Registry};
+use crate::bugs::StalenessBug;
+use crate::registry::{REPEAT_SLOT, Registry, Repeats};
 use crate::types::{CacheError, PolicyList, Rules, Tier};
 
 /// Longer delays would overflow the queue of repeats at modest write rates.
 const REPEAT_AFTER_MAX: Duration = Duration::from_secs(60);
+
+/// Five minutes, as in Python and Node.js. The jitter spreads the reloads that follow a warm-up.
+const TTL_DEFAULT: DefaultTtl = DefaultTtl { nanos: 300_000_000_000, jitter: 0.1 };
 
 /// The comparable settings of a cache. `None` means unset.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +38,7 @@ pub(crate) struct Config {
     /// The other regions that the staleness bound covers, sorted.
     pub(super) staleness_regions: Option<Vec<String>>,
     pub(super) repeat_after: Option<Duration>,
-    pub(super) announce_writes: Option<bool>,
+    pub(super) write_intents: Option<bool>,
     pub(super) keeps_stale: Option<bool>,
     pub(super) grace: Option<Duration>,
     pub(crate) load_timeout: Option<Duration>,
@@ -72,18 +76,39 @@ impl Config {
         self.full_keys.get_or_insert(false);
         self.immediate_timeout.get_or_insert(IMMEDIATE_TIMEOUT_DEFAULT);
         self.trace_reads.get_or_insert(false);
+        self.write_intents.get_or_insert(true);
         self
     }
 
-    /// Validates `repeat_after` and `announce_writes`.
+    /// Returns the queue for the cache's repeats. The default applies only to a cache that `is_shared`
+    /// with other peers, and whose values come from a source outside the mesh.
+    pub(super) fn repeats(&self, is_shared: bool) -> Option<Repeats> {
+        let is_needed = match self.repeat_after {
+            Some(delay) => !delay.is_zero(),
+            None => {
+                is_shared && self.replica.is_none() && !StalenessBug::NoDefaultRepeat.is_injected()
+            }
+        };
+        is_needed.then(|| Repeats::new(self.repeat_after))
+    }
+
+    /// Returns the lifetime of the entries for which nothing sets an expiry. A local or replicated
+    /// cache has none, because its values may have no other source.
+    pub(super) fn default_ttl(&self, is_local: bool) -> Option<DefaultTtl> {
+        let applies = self.ttl.is_none() && !is_local && self.replica.is_none();
+        let jitter = self.jitter.unwrap_or(TTL_DEFAULT.jitter);
+        (applies && !StalenessBug::NeverExpires.is_injected())
+            .then_some(DefaultTtl { jitter, ..TTL_DEFAULT })
+    }
+
+    /// Validates `repeat_after`.
     pub(super) fn check_repeats(
         &self,
         registry: &Registry,
         is_local: bool,
     ) -> Result<(), CacheError> {
         let reason = match self.repeat_after {
-            None if self.announce_writes.is_some() => return Err(CacheError::NeedsRepeat),
-            None => return Ok(()),
+            None | Some(Duration::ZERO) => return Ok(()),
             Some(delay) if !(REPEAT_SLOT..=REPEAT_AFTER_MAX).contains(&delay) => {
                 return Err(CacheError::RepeatAfter { delay });
             }
@@ -127,7 +152,7 @@ impl Config {
         open.check("max_staleness_across", regions.0, regions.1)?;
         open.check("stale_while_revalidate", self.keeps_stale, requested.keeps_stale)?;
         open.check("repeat_after", self.repeat_after, requested.repeat_after)?;
-        open.check("announce_writes", self.announce_writes, requested.announce_writes)?;
+        open.check("write_intents", self.write_intents, requested.write_intents)?;
         open.check("grace", self.grace, requested.grace)?;
         open.check("load_timeout", self.load_timeout, requested.load_timeout)?;
         open.check("full_keys", self.full_keys, requested.full_keys)?;

@@ -17,14 +17,14 @@ use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 use weft_proto::wire::note::Note;
 
 use super::Shared;
-use super::announce::AnnounceError;
 use super::begin::Begin;
 use super::confirm::Unconfirmed;
 use super::handle::Cache;
 use super::open_write::{Keys, OpenWrite, confirmed};
 use super::written::Written;
+use crate::ops::AnnounceError;
 use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing};
-use crate::registry::{Invalidation, Listed, OwnedChangeGuard};
+use crate::registry::{Listed, OwnedChangeGuard};
 use crate::types::{GroupKey, PublishError, check_key};
 
 /// Checks that `keys` are distinct and within the limits of a group.
@@ -75,11 +75,7 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginGroupWrite<'_, V, K>
     /// Returns [`PublishError::Backpressure`] if the publish queue cannot take all keys. See
     /// [`BeginGroupWrite`] for the other errors.
     pub fn try_now(mut self) -> Result<GroupWrite<V>, PublishError> {
-        let write = self.attempt(Portion::Whole)?;
-        if self.begin.announces() {
-            write.0.announce_now();
-        }
-        Ok(write)
+        self.attempt(Portion::Whole)
     }
 
     /// Begins the write, blocking the thread while the publish queue is full.
@@ -90,7 +86,7 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginGroupWrite<'_, V, K>
     ///
     /// See [`BeginGroupWrite`].
     pub fn blocking(self) -> Result<GroupWrite<V>, PublishError> {
-        if self.begin.announces() { pollster::block_on(self.into_future()) } else { self.block() }
+        if self.begin.can_block() { pollster::block_on(self.into_future()) } else { self.block() }
     }
 }
 
@@ -124,14 +120,9 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginGroupWrite<
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<Self::Done, PublishError>> {
-        if self.begin.announcing.is_none() {
-            let begun = self.attempt(Portion::Whole);
-            if !self.begin.announces() {
-                return Poll::Ready(begun);
-            }
-            self.begin.announce(begun?.0);
-        }
-        self.begin.poll_announced(context).map(|write| Ok(GroupWrite(write)))
+        let is_new = self.begin.announcing.is_none();
+        let begun = if is_new { Some(self.attempt(Portion::Whole)?.0) } else { None };
+        self.begin.poll_announced(begun, context).map(|write| Ok(GroupWrite(write)))
     }
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
@@ -202,7 +193,7 @@ impl<V: Clone + Send + Sync + 'static> Keys<V> for Group {
 
     fn propagate(&self, shared: &Shared<V>) {
         if shared.repeats.is_some() {
-            shared.repeat_later(false, Invalidation::Group(&self.hashes()));
+            shared.repeat_written(&self.hashes());
         }
     }
 }
@@ -250,8 +241,7 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         let store_all =
             |ticket, meta: EntryMeta<'_>| store.write_all(ticket, changes.collect(), meta);
         let hashes = keys.iter().map(|(hash, _)| *hash);
-        let fenced = (*ticket, hashes.clone());
-        let stored = shared.with_write_meta((options, kept_tags), fenced, store_all);
+        let stored = shared.with_write_meta((options, kept_tags), *ticket, store_all);
         let written = Written::from(stored.inspect_err(|&error| shared.trace_write(hashes, error)));
         if self.0.publish(None, None) { written } else { Written::Unpublished }
     }
@@ -277,12 +267,12 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         confirmed(self.finish(values, options), confirmation, span)
     }
 
-    /// Tells other peers that the source is about to change all keys. See
+    /// Waits until another peer has the write's intent. See
     /// [`Write::announce`](crate::Write::announce).
     ///
     /// # Errors
     ///
-    /// Fails if the cache has no `repeat_after`, or if no peer acknowledges in time.
+    /// Fails if no peer acknowledges in time.
     pub async fn announce(&self) -> Result<(), AnnounceError> {
         self.0.announce().await
     }

@@ -30,8 +30,10 @@ use super::tiering::{Hooks, Tiering};
 use crate::bugs::StalenessBug;
 use crate::key_trace::TracedCopy;
 use crate::ops::{Invalidate, Lease, NamespaceOrCache, Target};
-use crate::publish::Publisher;
-use crate::registry::{AnyCache, Invalidation, NamespaceRef, OpenWrites, Registry, Repeats};
+use crate::publish::{Outgoing, Publisher};
+use crate::registry::{
+    AnyCache, Guards, Invalidation, NamespaceRef, OpenWrites, Registry, Repeats,
+};
 use crate::types::{Figure, Rules};
 
 /// A concurrent in-memory cache that stays coherent with the caches of the same name on other
@@ -418,11 +420,12 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         let (handles, flights) = (AtomicUsize::new(1), Flights::default());
         let (registered_at, custom_metrics) = (OnceLock::new(), ArcSwapOption::empty());
         let plain_read_below = if config.trace_reads == Some(true) { 0 } else { UNOBSERVED };
+        let repeats = config.repeats(publisher.has_queue()).map(Box::new);
         Ok(Self {
             store,
             handles,
             membership: Mutex::new(publisher.take_membership()),
-            repeats: config.repeat_after.map(|delay| Box::new(Repeats::new(delay))),
+            repeats,
             config,
             loader: Mutex::default(),
             has_had_loader: AtomicBool::new(false),
@@ -433,6 +436,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             pushes,
             tiering: Tiering::new(hooks),
             open_writes: OpenWrites::default(),
+            guards: Guards::default(),
             audit: None,
             plain_read_below: AtomicUsize::new(plain_read_below),
             rules,
@@ -524,12 +528,20 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
         &self.open_writes
     }
 
+    fn begin_guard(&self, records: &[Outgoing], task: Option<u32>) -> Option<u64> {
+        self.open_guard(records, task)
+    }
+
+    fn end_guard(&self, id: u64) {
+        self.close_guard(id);
+    }
+
     fn freeze(&self) -> Frozen<'_> {
         self.store.freeze()
     }
 
     fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>, other_region: Option<&str>) {
-        self.repeat_later(false, Invalidation::Keys(&[hash.0]));
+        self.repeat_written(&[hash.0]);
         self.apply_push(hash, push, other_region);
     }
 

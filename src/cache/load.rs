@@ -9,7 +9,8 @@ use std::time::Duration;
 use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use weft_cache::flight::{
-    Arrival, Brought, Caller, Flights, HEDGE_AFTER, HedgeLimit, LoadFailure, Loads, Outcome, Stall,
+    Arrival, Brought, Caller, Flights, HEDGE_AFTER, HedgeLimit, LoadFailure, Loads, Outcome,
+    Privacy, Stall,
 };
 use weft_cache::{EntryMeta, Store, Ticket, Usage};
 use weft_proto::id::KeyHash;
@@ -105,7 +106,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// cached.
     ///
     /// The loader receives a [`Load`] and returns an [`Answer`], which can set a time to live and
-    /// tags, decline to store the value, or confirm that the previous one is still valid.
+    /// tags, decline to store the value, or confirm that the previous one is still valid. A value from
+    /// a call that cannot attach tags, such as `read_through`, is loaded again.
     ///
     /// # Examples
     ///
@@ -138,10 +140,11 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let shared = &self.shared;
         shared.begin_read(key)?;
         let hash = shared.hash(key);
-        if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
+        if let Some(found) = shared.get_with_tags(hash, key) {
             return Ok(found);
         }
-        let caller = self.miss(hash, key).await;
+        let mut caller = self.miss(hash, key).await;
+        caller.set_can_attach(!StalenessBug::ServesPlainValues.is_injected());
         let trace = LoadTrace::current(self.namespace());
         let load = move || trace.run(move || shared.answer((hash, key), loader));
         self.result(Box::pin(caller.load_borrowed(load)).await)
@@ -250,10 +253,11 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let shared = &self.shared;
         shared.begin_read(key)?;
         let hash = shared.hash(key);
-        if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
+        if let Some(found) = shared.get_with_tags(hash, key) {
             return Ok(found);
         }
-        let caller = self.miss(hash, key).await;
+        let mut caller = self.miss(hash, key).await;
+        caller.set_can_attach(!StalenessBug::ServesPlainValues.is_injected());
         let (owned_key, owner): (Box<[u8]>, _) = (key.into(), Arc::clone(shared));
         let load = move || owner.answer((hash, &owned_key), loader);
         let trace = LoadTrace::current(self.namespace());
@@ -392,9 +396,6 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         let ticket = match &mode {
             FillMode::Remote { tags, age, .. } => {
                 let Some(ticket) = self.store.backdate(ticket, *age) else { return true };
-                if !tags.is_empty() {
-                    self.store.note_usage(Usage::WritesOmit);
-                }
                 self.store.ticket_for_copy(ticket, tags)
             }
             FillMode::Renewed(tags, _) => self.store.ticket_for_copy(ticket, tags),
@@ -437,8 +438,14 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         }
     }
 
-    fn is_private(&self, hash: KeyHash) -> bool {
-        self.open_writes.begin_load(hash) && !StalenessBug::SharesUncommitted.is_injected()
+    #[inline]
+    fn privacy(&self, hash: KeyHash, key: &[u8]) -> Privacy {
+        self.begin_load(hash, key)
+    }
+
+    #[inline]
+    fn is_private(&self, key: (KeyHash, &[u8]), mode: &FillMode, privacy: Privacy) -> bool {
+        self.end_load(key, mode.attachments(), privacy)
     }
 
     fn lacks(limit: HedgeLimit) -> bool {
@@ -516,8 +523,10 @@ pub(crate) fn load_request<V: Clone + Send + Sync + 'static>(
     hash: KeyHash,
     key: &[u8],
 ) -> Load<V> {
-    let cached = shared
-        .store
-        .peek_stale(hash, key, |entry, _| (entry.value().clone(), entry.tags_of_copy().into()));
-    Load::new(key, cached)
+    // A loader that confirmed a plain value would never name its tags.
+    let cached = shared.store.peek_stale(hash, key, |entry, _| {
+        let tags = if entry.is_plain() { entry.tags().into() } else { entry.tags_of_copy().into() };
+        (!shared.lacks_tags(&entry)).then(|| (entry.value().clone(), tags))
+    });
+    Load::new(key, cached.flatten())
 }

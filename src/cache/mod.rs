@@ -4,8 +4,7 @@
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let mesh = weft::Mesh::standalone("shop").start().await?;
-//! # use std::time::Duration;
-//! let users = mesh.cache_builder("users").time_to_live(Duration::from_secs(600)).build()?;
+//! let users = mesh.cache("users")?;
 //! let name = users.read_through("42", async || std::io::Result::Ok("Ada")).await?;
 //!
 //! let write = users.begin_write("42").await?;
@@ -15,7 +14,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! The example shows the recommended way to load, write and expire. The others are for these cases:
+//! The example shows the recommended way to load and write. The others are for these cases:
 //!
 //! | Task | If you need to | Use |
 //! | --- | --- | --- |
@@ -26,7 +25,7 @@
 //! | | Load in synchronous code | [`Cache::reserve`] |
 //! | Write | Report a change without its new value | [`Write::invalidate`], [`invalidation`](crate::invalidation) |
 //! | | Report a failure that changed nothing | [`Write::cancel`], [`Cache::write_through_or_cancel`] |
-//! | | Survive lagging replicas and killed writers | [`CacheBuilder::repeat_after`] |
+//! | | Cover a replica that lags by over five seconds | [`CacheBuilder::repeat_after`] |
 //! | | Finish without `await`, in a tier that does not wait | [`Write::insert`] |
 //! | | Change several keys together | [`GroupWrite`], [`Transaction`] |
 //! | Expire | Vary the time by entry or by key pattern | [`EntryOptions`], [`Policy`] |
@@ -69,6 +68,7 @@ mod strategy;
 mod tests;
 mod tiering;
 mod transaction;
+mod uncommitted;
 mod usage;
 mod warm_restart;
 mod weak;
@@ -77,7 +77,6 @@ mod write_through;
 mod writers;
 mod written;
 
-pub use self::announce::AnnounceError;
 pub(crate) use self::answer::FillMode;
 pub use self::answer::{Answer, Load};
 pub use self::builder::CacheBuilder;
@@ -104,6 +103,7 @@ pub use self::weak::WeakCache;
 pub use self::write::{BeginWrite, Write};
 pub use self::write_through::WriteError;
 pub use self::written::Written;
+pub use crate::ops::AnnounceError;
 pub use crate::publish::EntryOptions;
 pub use crate::types::{
     CacheError, Digest, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError,
@@ -125,7 +125,7 @@ use self::digest::AuditState;
 use self::push::PushState;
 use self::tiering::Tiering;
 use crate::publish::{Membership, Publisher};
-use crate::registry::{NamespaceRef, OpenWrites, Registry, Repeats};
+use crate::registry::{Guards, NamespaceRef, OpenWrites, Registry, Repeats};
 use crate::types::{Figure, Rules};
 
 /// The state shared by all handles of one cache.
@@ -150,7 +150,8 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     pushes: Option<PushState<V>>,
     tiering: Tiering,
     open_writes: OpenWrites,
-    /// Set if the cache has `repeat_after`.
+    guards: Guards,
+    /// Set if the cache applies its invalidations again.
     repeats: Option<Box<Repeats>>,
     /// Set if the cache has a digest function.
     audit: Option<Box<AuditState<V>>>,

@@ -1,11 +1,8 @@
 //! What every write does between its beginning and its end, whether it has one key or several.
 
 use std::future::poll_fn;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
-use std::time::Duration;
 
 use weft_cache::Ticket;
 use weft_proto::id::KeyHash;
@@ -16,6 +13,7 @@ use super::confirm::{Confirmation, Unconfirmed};
 use super::counted::OperationHandle;
 use super::tiering::Admitted;
 use super::written::Written;
+use crate::mailbox::Intent;
 use crate::publish::{Outgoing, WriteSlot};
 use crate::registry::{Listed, OwnedChangeGuard};
 use crate::trace::{self, Span};
@@ -50,8 +48,10 @@ pub(super) struct OpenWrite<V: Clone + Send + Sync + 'static, K: Keys<V>> {
     /// `None` if the cache has no tiers, strategy or guard.
     pub(super) admitted: Option<Box<Admitted>>,
     pub(super) spans: WriteSpans,
-    /// When the write was last announced, in nanoseconds since boot, or 0.
-    pub(super) announced_at: AtomicU64,
+    /// Set once the write has tried to publish its intent.
+    pub(super) intent: OnceLock<Option<Intent>>,
+    /// Tracks the loads of the entries that depend on a cascading key.
+    pub(super) guard: Option<u64>,
 }
 
 /// The spans of a write. They end when it is dropped, so an exporter cannot delay its record.
@@ -102,10 +102,8 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
     /// Ends a write that has not changed the source.
     pub(super) fn cancel(&mut self) {
         self.is_open = false;
-        // Such a load may have read the transaction that was rolled back, and may still be running.
-        let loaded =
-            self.keys.listed().filter(|&(hash, it)| self.shared.open_writes.was_loaded(hash, it));
-        loaded.for_each(|(hash, _)| self.shared.store.remove(hash));
+        drop(self.intent.take());
+        self.keys.listed().for_each(|(hash, listed)| self.shared.discard_loads(hash, listed));
     }
 
     /// Publishes the change, which must already have been applied locally. `push` is the record
@@ -120,15 +118,9 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
     ) -> bool {
         self.is_open = false;
         let (shared, keys): (&Shared<V>, _) = (&self.shared, &self.keys);
+        // Dropped, and so resolved, after the record is queued.
+        let intent = self.intent.take().flatten();
         keys.propagate(shared);
-        if let Some(repeats) = &shared.repeats
-            && let at @ 1.. = self.announced_at.load(Relaxed)
-        {
-            // After the delay, the announcement has stopped protecting the write.
-            let elapsed = shared.registry.time().now().as_nanos().saturating_sub(at);
-            let is_late = Duration::from_nanos(elapsed) > repeats.delay;
-            repeats.late_writes.fetch_add(is_late.into(), Relaxed);
-        }
         let mut priority = Priority::Normal;
         if let Some(admitted) = &self.admitted {
             keys.listed().for_each(|(hash, _)| shared.count_write(admitted, hash, value_bytes));
@@ -149,7 +141,9 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
             slots.push(record);
             return true;
         }
-        let is_published = slot.push(record);
+        // The resolution wakes the event loop, which then sends both in one packet.
+        let is_published =
+            if intent.is_some() { slot.push_without_waking(record) } else { slot.push(record) };
         if !is_published {
             keys.remove(shared);
         }
@@ -159,7 +153,8 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
     #[cold]
     fn doubt(&mut self) {
         let publisher = self.slot.as_ref().map(|_| &self.shared.publisher);
-        self.shared.registry.doubt(self.record(), publisher);
+        let intent = self.intent.take().flatten().map(Intent::doubt);
+        self.shared.registry.doubt(self.record(), publisher, intent);
         self.invalidate();
     }
 }
@@ -170,6 +165,7 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> Drop for OpenWrite<V, K> {
         if self.is_open {
             self.doubt();
         }
+        self.guard.into_iter().for_each(|id| self.shared.close_guard(id));
         self.keys.listed().for_each(|(hash, listed)| self.shared.open_writes.remove(hash, listed));
     }
 }

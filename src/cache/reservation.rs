@@ -4,7 +4,7 @@
 use std::fmt;
 
 use smallvec::SmallVec;
-use weft_cache::flight::Loads as _;
+use weft_cache::flight::Privacy;
 use weft_cache::{EntryMeta, NotStored, Ticket};
 use weft_proto::id::KeyHash;
 
@@ -46,7 +46,7 @@ pub struct Reservation<V: Clone + Send + Sync + 'static> {
     /// `false` if the key exceeds the length limit, in which case it is not retained.
     is_key_valid: bool,
     /// Whether the value may be read within an open write of the key.
-    is_private: bool,
+    privacy: Privacy,
 }
 
 impl<V: Clone + Send + Sync + 'static> Reservation<V> {
@@ -57,17 +57,9 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
         let (ticket, hash) = (shared.store.begin_fill(), shared.hash(key));
         shared.store.prefetch_fill(hash);
         let kept_tags = shared.store.tags_to_keep(hash, key);
-        let is_private = shared.is_private(hash);
+        let privacy = shared.begin_load(hash, key);
         // The key is copied last, so that a CPU cache miss on it overlaps with the prefetches.
-        Self {
-            shared,
-            key: InlineKey::from(key),
-            hash,
-            ticket,
-            kept_tags,
-            is_key_valid,
-            is_private,
-        }
+        Self { shared, key: InlineKey::from(key), hash, ticket, kept_tags, is_key_valid, privacy }
     }
 
     /// Makes hits on the value count as federation hits.
@@ -82,7 +74,7 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     /// weight, the cache's [drop backlog](crate::Cache#dropping-values) is full, the peer has
     /// left the mesh, or the value may come from an [open write](crate::Write#loads-during-a-write).
     pub fn fill(self, value: V) -> bool {
-        self.finish(value, None)
+        self.finish(value, None) == Some(true)
     }
 
     /// Like [`fill`](Self::fill), with a time to live, tags or leases for the entry.
@@ -90,12 +82,16 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     /// Also returns `false` if a tag was invalidated after the reservation, the options are
     /// [invalid](EntryOptions::check), or a lease has not been active since the reservation.
     pub fn fill_with_options(self, value: V, options: &EntryOptions) -> bool {
-        self.finish(value, Some(options))
+        self.finish(value, Some(options)) == Some(true)
     }
 
-    fn finish(self, value: V, options: Option<&EntryOptions>) -> bool {
+    /// Like [`fill`](Self::fill) or `fill_with_options`, but returns `None` if the value may come from
+    /// an open write, and so must not reach other callers either.
+    #[doc(hidden)]
+    pub fn finish(self, value: V, options: Option<&EntryOptions>) -> Option<bool> {
         let Self { shared, key, hash, ticket, kept_tags, .. } = &self;
-        let is_private = self.is_private || shared.open_writes.end_load(*hash);
+        let is_private = shared.end_load((*hash, key), (options, kept_tags), self.privacy)
+            || shared.open_writes.end_load(*hash);
         if !self.is_key_valid || shared.rejects_values() || is_private {
             // Drop the reservation first: the value's destructor must run last.
             let _value = shared.store.hold(value);
@@ -103,12 +99,12 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
                 shared.trace_fill(*hash, NotStored::Overtaken);
             }
             drop(self);
-            return false;
+            return (!is_private).then_some(false);
         }
         let store =
             |ticket, meta: EntryMeta<'_>| shared.store.fill(ticket, *hash, key, value, meta);
         let stored = shared.with_load_meta((options, kept_tags), (*ticket, *hash), store);
-        stored.inspect_err(|&error| shared.trace_fill(*hash, error)).is_ok()
+        Some(stored.inspect_err(|&error| shared.trace_fill(*hash, error)).is_ok())
     }
 
     /// Returns `true` if [`fill`](Self::fill) would be rejected because the key was invalidated or

@@ -22,15 +22,16 @@ use weft_proto::wire::note::Note;
 use weft_proto::wire::record::RecordKind;
 
 use super::Shared;
-use super::announce::AnnounceError;
 use super::begin::Begin;
 use super::confirm::Unconfirmed;
 use super::handle::Cache;
 use super::open_write::{Keys, OpenWrite, confirmed};
 use super::reservation::InlineKey;
 use super::written::Written;
+use crate::ops::AnnounceError;
 use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing, WriteSlot};
 use crate::registry::{AnyCache as _, Invalidation, Listed, OwnedChangeGuard};
+use crate::runtime::current_task;
 use crate::types::{PublishError, Tier, check_key, check_reason};
 
 /// A request to begin a write, returned by [`Cache::begin_write`].
@@ -44,8 +45,8 @@ use crate::types::{PublishError, Tier, check_key, check_reason};
 /// | [`.try_now()`](Self::try_now) | Fails with [`PublishError::Backpressure`]. |
 /// | [`.blocking()`](Self::blocking) | Blocks the thread. For synchronous code. |
 ///
-/// With [`announce_writes`](crate::CacheBuilder::announce_writes), all three announce the write, and
-/// all but `try_now` wait for the acknowledgement.
+/// All three publish the write's [intent](Write#intents), and all but `try_now` wait until another
+/// peer has it.
 ///
 /// # Errors
 ///
@@ -87,11 +88,7 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'_, V, K> {
     /// the other errors.
     #[inline]
     pub fn try_now(mut self) -> Result<Write<V>, PublishError> {
-        let begun = self.attempt(Portion::Whole);
-        if self.begin.announces() {
-            begun.iter().for_each(|write| write.0.announce_now());
-        }
-        begun
+        self.attempt(Portion::Whole)
     }
 
     /// Begins the write, blocking the thread while the publish queue is full.
@@ -102,7 +99,7 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'_, V, K> {
     ///
     /// See [`BeginWrite`].
     pub fn blocking(self) -> Result<Write<V>, PublishError> {
-        if self.begin.announces() { pollster::block_on(self.into_future()) } else { self.block() }
+        if self.begin.can_block() { pollster::block_on(self.into_future()) } else { self.block() }
     }
 }
 
@@ -132,14 +129,9 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginWrite<'_, V
 
     #[inline]
     fn poll_attempt(&mut self, context: &mut Context<'_>) -> Poll<Result<Write<V>, PublishError>> {
-        if self.begin.announcing.is_none() {
-            let begun = self.attempt(Portion::Whole);
-            if !self.begin.announces() {
-                return Poll::Ready(begun);
-            }
-            self.begin.announce(begun?.0);
-        }
-        self.begin.poll_announced(context).map(|write| Ok(Write(write)))
+        let is_new = self.begin.announcing.is_none();
+        let begun = if is_new { Some(self.attempt(Portion::Whole)?.0) } else { None };
+        self.begin.poll_announced(begun, context).map(|write| Ok(Write(write)))
     }
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
@@ -175,6 +167,18 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
 /// None of these waits or returns an error, because the write already has its slot in the publish
 /// queue. To wait as the key's [`Tier`] requires, end the write with [`commit`](Self::commit).
 ///
+/// # Intents
+///
+/// A write tells the other peers as it begins, which invalidates nothing. If its process is then
+/// declared down, is replaced or leaves, they invalidate the key in its place, as for a dropped write.
+/// With the default failure detector, that starts about four seconds after a crash. A write that stays
+/// open may have committed too, so its key is invalidated every 30 seconds.
+///
+/// Beginning waits up to a second for one acknowledgement, unless this peer is alone or no other has
+/// responded since such a wait timed out. The write continues either way, and a failure is logged and
+/// counted in `weft_announcements_failed_total`. An intent cannot cover a writer that dies while it is
+/// cut off, or together with its whole region.
+///
 /// # Dropping
 ///
 /// After an error, a panic or a cancelled future, the source may have changed, or may still commit.
@@ -183,9 +187,9 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
 /// the key share those invalidations.
 ///
 /// If the peer leaves earlier, it invalidates the key a last time, logs a warning and counts the
-/// write in `LeaveReport::writes_in_doubt`. A later commit is then covered only within the readers'
-/// `repeat_after`. A write that is still open gets half a second to end before its key is
-/// invalidated, unless its runtime shuts down first and drops it.
+/// write in `LeaveReport::writes_in_doubt`. The other peers then take over. A write that is still open
+/// gets half a second to end before its key is invalidated, unless its runtime shuts down first and
+/// drops it.
 ///
 /// A peer tracks about 12,000 such keys per namespace in 4 MiB, or fewer with full keys or reasons.
 /// Beyond that it logs a warning, and invalidates that whole namespace within 46 seconds instead.
@@ -194,10 +198,10 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
 ///
 /// A load on the write's own connection can read a row that is then rolled back. While the write is
 /// open, a load of its key is therefore neither cached nor shared if it runs in the tokio task that
-/// began the write, or on its thread outside of a task. The same applies to the key's first load in
-/// any task. Other loads work as usual, and `cancel` removes their value, so a transaction that
-/// reads through the cache should stay in the task that began its write. A hit still returns the
-/// old value.
+/// began the write, or on its thread outside of a task. The same applies to the key's first eight
+/// loads in other tasks, because a transaction can move. Later ones work as usual, so that a hot key
+/// stays cached, and their values are removed however the write ends. A hit still returns the old
+/// value.
 #[must_use = "dropping a write invalidates its key; call `insert` or `cancel`"]
 pub struct Write<V: Clone + Send + Sync + 'static>(OpenWrite<V, OneKey>);
 
@@ -240,8 +244,8 @@ impl<V: Clone + Send + Sync + 'static> Keys<V> for OneKey {
             shared.note_cascade();
             shared.store.remove_dependents(self.hash, shared.publisher.dependents(self.hash));
             shared.repeat_later(false, Invalidation::Cascade(self.hash));
-        } else if shared.repeats.is_some() {
-            shared.repeat_later(false, Invalidation::Keys(&[self.hash.0]));
+        } else {
+            shared.repeat_written(&[self.hash.0]);
         }
     }
 }
@@ -302,7 +306,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         };
         let store =
             |ticket, meta: EntryMeta<'_>| shared.store.write(ticket, *hash, key, value, meta);
-        let stored = shared.with_write_meta((options, kept_tags), (*ticket, once(*hash)), store);
+        let stored = shared.with_write_meta((options, kept_tags), *ticket, store);
         let written =
             Written::from(stored.inspect_err(|&error| shared.trace_write([*hash], error)));
         let push = push.filter(|_| written == Written::Stored).map(|payload| (*hash, payload));
@@ -346,34 +350,33 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
 
     /// Also invalidates the entries that depend on this key, on all peers, when the write ends.
     ///
-    /// See [`Invalidate::cascade`](crate::Invalidate::cascade). With
-    /// [`announce_writes`](crate::CacheBuilder::announce_writes), this announces the cascade, but
-    /// only [`announce`](Self::announce) waits until a peer has it.
+    /// See [`Invalidate::cascade`](crate::Invalidate::cascade). This extends the write's intent, but
+    /// only [`announce`](Self::announce) waits until a peer has that.
     pub fn cascade(mut self) -> Self {
-        (self.0.keys.cascade, self.0.announced_at) = (true, 0.into());
-        if self.0.shared.config.announce_writes.is_some() {
-            self.0.announce_now();
+        if !std::mem::replace(&mut self.0.keys.cascade, true) {
+            let records = vec![self.0.record()];
+            self.0.guard = self.0.shared.open_guard(&records, Some(current_task()));
+            if let Some(Some(intent)) = self.0.intent.get_mut() {
+                intent.extend(records);
+            }
         }
         self
     }
 
-    /// Tells other peers that the source is about to change, so that they remove the old value
-    /// even if this process dies. Requires [`repeat_after`](crate::CacheBuilder::repeat_after).
+    /// Waits until another peer has the write's [intent](Write#intents), and reports the outcome.
     ///
-    /// [`announce_writes`](crate::CacheBuilder::announce_writes) does this as a write begins. Call
-    /// it yourself, just before the commit and after [`cascade`](Self::cascade), if the transaction
-    /// is long or must not commit unprotected. It publishes the write's invalidation, which peers
-    /// repeat after their delay, and waits until one of them has it. If no other member is known,
-    /// it succeeds at once. End the write as usual afterwards.
+    /// Call this just before the commit if the transaction must not commit unprotected. It works in a
+    /// cache without [`write_intents`](crate::CacheBuilder::write_intents) too. If no other member is
+    /// known, it succeeds at once. End the write as usual afterwards.
     ///
-    /// Any peer can acknowledge an announcement, even one that lacks the cache. A process whose
-    /// seeds have never answered cannot tell whether it is alone, so its announcements succeed, but
-    /// are logged and counted as failures.
+    /// Any peer can acknowledge an intent, even one that lacks the cache. A process whose seeds have
+    /// never answered cannot tell whether it is alone, so the call succeeds, but is logged and counted
+    /// as a failure.
     ///
     /// # Errors
     ///
-    /// Fails if all other members are down, if the publish queue stays full for a second, or if no
-    /// acknowledgement arrives in another second. The caller decides whether to commit anyway.
+    /// Fails if all other members are down, or if no acknowledgement arrives in a second. The caller
+    /// decides whether to commit anyway.
     pub async fn announce(&self) -> Result<(), AnnounceError> {
         self.0.announce().await
     }

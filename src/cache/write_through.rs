@@ -1,7 +1,6 @@
 //! A whole [write](super::write) in one call.
 
 use thiserror::Error;
-use weft_cache::Usage;
 
 use super::confirm::Unconfirmed;
 use super::handle::Cache;
@@ -102,8 +101,6 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         F: FnOnce() -> L,
         L: Future<Output = Result<V, E>>,
     {
-        // This write cannot name tags, even in a cache whose other writes do.
-        self.shared.store.note_usage(Usage::WritesOmit);
         let write = self.begin_write(key).await?;
         let value = match change().await {
             Ok(value) => value,

@@ -28,10 +28,10 @@ impl Filter {
         body.for_each_run(|Run { namespace, kind, note, records }| {
             let mut seq = next_seq;
             next_seq += records.len() as u64;
-            if namespace != self.namespace {
+            let note = note.unwrap_or_default();
+            if namespace != self.namespace || note.is_pending() {
                 return;
             }
-            let note = note.unwrap_or_default();
             let mut examine = |found: Option<(Cover, Option<&[u8]>)>| {
                 seq += 1;
                 let Some((cover, subject)) = found else { return };

@@ -219,8 +219,6 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
             return Err(CacheError::RefreshAhead { part });
         }
         let cache = self.cache.build()?;
-        // The loader may attach tags that writes omit, even before its first load.
-        cache.shared.store.note_usage(weft_cache::Usage::WritesOmit);
         let max_staleness = cache.shared.config.max_staleness.map(unslewed);
         let timeout = hard_timeout.or(cache.shared.config.load_timeout).unwrap_or(HARD_TIMEOUT);
         let requested = Arc::new(LoadSettings {

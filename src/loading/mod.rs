@@ -252,10 +252,17 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     ) -> Lookup<'a, V> {
         let Shared { store, .. } = &*self.cache.shared;
         let found = store.with_stale(hash, key, |entry, is_stale| {
+            if self.cache.shared.lacks_tags(&entry) {
+                // A stale entry has already counted as a miss.
+                if !is_stale {
+                    store.count_miss();
+                }
+                return None;
+            }
             let needs_refresh = !is_stale && self.needs_refresh(&entry);
-            (entry.value().clone(), is_stale, needs_refresh)
+            Some((entry.value().clone(), is_stale, needs_refresh))
         });
-        let has_stale = match found {
+        let has_stale = match found.flatten() {
             None => false,
             Some((value, false, needs_refresh)) => {
                 if needs_refresh {
@@ -292,7 +299,10 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     /// Begins to wait for a load, unless another one has completed since the miss.
     fn follow<'a>(&self, miss: Miss<'a>, share: Share<V, LoaderError>) -> Lookup<'a, V> {
         let store = &self.cache.shared.store;
-        if let Some(value) = store.peek(miss.hash, miss.key, |entry| entry.value().clone()) {
+        let read = |entry: Entry<'_, V>| {
+            (!self.cache.shared.lacks_tags(&entry)).then(|| entry.value().clone())
+        };
+        if let Some(value) = store.peek(miss.hash, miss.key, read).flatten() {
             share.leave();
             return Lookup::Ready(Ok(Loaded { value, stale: None }));
         }
@@ -439,11 +449,14 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     fn fallback_value(&self, hash: KeyHash, key: &[u8], reason: Stale) -> Option<Loaded<V>> {
         let store = &self.cache.shared.store;
         store.peek_stale(hash, key, |entry, is_stale| {
+            if self.cache.shared.lacks_tags(&entry) {
+                return None;
+            }
             if is_stale {
                 store.count_stale();
             }
-            Loaded { value: entry.value().clone(), stale: is_stale.then_some(reason) }
-        })
+            Some(Loaded { value: entry.value().clone(), stale: is_stale.then_some(reason) })
+        })?
     }
 
     /// Joins the in-flight load of one key, or starts one.

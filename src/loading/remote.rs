@@ -414,7 +414,9 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
                 tags: entry.tags_of_copy(),
                 value: &[],
             };
-            (response.age <= max_age).then(|| (entry.value().clone(), response))
+            // The requester's loader can attach tags, which a plain value may lack.
+            (response.age <= max_age && !entry.is_plain())
+                .then(|| (entry.value().clone(), response))
         });
         found.flatten()
     }

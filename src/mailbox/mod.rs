@@ -6,6 +6,7 @@
 
 mod ack_log;
 mod acks;
+mod intents;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,6 +26,7 @@ use weft_proto::wire::note::Targets;
 pub use self::ack_log::{AckEvent, AckEvents};
 pub(crate) use self::ack_log::{AckLog, AckResult};
 pub(crate) use self::acks::{AckReport, AckRequest, AckSlot, Quorum, Reach};
+pub(crate) use self::intents::{Intent, IntentReply, IntentStep, IntentSteps};
 use crate::tree::CollectTree as _;
 use crate::types::{Behind, ConsistencyToken, PublishError};
 
@@ -96,6 +98,7 @@ pub(crate) struct Mailbox {
     closed: AtomicBool,
     waker: OnceLock<Box<dyn Fn() + Send + Sync>>,
     acks: Arc<AckLog>,
+    pub(crate) intents: IntentSteps,
     /// The members that can be targeted, can acknowledge records or can receive RPCs.
     pub(super) members: ArcSwap<Vec<KnownMember>>,
     /// The region that issued tokens are labelled with.
@@ -114,6 +117,7 @@ impl Mailbox {
             closed,
             waker: OnceLock::new(),
             acks: Arc::default(),
+            intents: IntentSteps::default(),
             members: ArcSwap::default(),
             region: OnceLock::new(),
             home: Home::here(),
@@ -148,6 +152,7 @@ impl Mailbox {
         self.closed.store(true, Release); // Pairs with the load in `is_closed`.
         // Dropping the queued requests closes their reply channels.
         drop(self.take());
+        drop(self.intents.drain());
     }
 
     /// Replaces the member list. Called by the event loop.

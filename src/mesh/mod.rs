@@ -438,6 +438,13 @@ impl Mesh {
             regions: self.inner.registry.reports.region_traffic().clone().into_iter().collect(),
             housekeeping_late: self.inner.registry.housekeeping_delay(),
             writes_in_doubt: self.inner.registry.writes_in_doubt() as u64,
+            announcements_failed: self
+                .inner
+                .registry
+                .mailbox()
+                .intents
+                .failures
+                .load(Ordering::Relaxed),
             drop_panics: Registry::drop_panics(),
             log_events_lost: log::lost_events(),
             acks,

@@ -1,7 +1,7 @@
 //! Acknowledgements: waits until other peers have applied the records that this peer published.
 //!
-//! This file holds the caller's side. A requirement that the live members cannot meet is rejected
-//! before anything is published. `peer::ack_waits` tracks the acknowledgements in the event loop.
+//! This file holds the caller's side. `peer::ack_waits` tracks the acknowledgements in the event
+//! loop. An invalidation follows a change of the source, so it is published even if its wait fails.
 
 use std::fmt;
 use std::pin::{Pin, pin};
@@ -57,14 +57,12 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// if:
 ///
 /// - [`cancel_on_drop`](crate::Invalidate::cancel_on_drop) was called on the invalidation, or
-/// - [`check`](Self::check) or `.await` returned an error that means nothing was published.
+/// - [`check`](Self::check) returned an error.
 ///
 /// # Errors
 ///
-/// Awaiting it fails with an [`AckError`]. After [`AckError::Unconfirmed`] and
-/// [`AckError::Interrupted`] the record has been published and is not rolled back. The other
-/// errors mean that the call published nothing, except for [`PublishError::Incomplete`], which
-/// says how many of several keys were published.
+/// Awaiting it fails with an [`AckError`]. The invalidation has then been published, and is not
+/// rolled back, unless the error is [`AckError::Publish`].
 #[doc(alias("acknowledgement", "quorum"))]
 #[must_use = "await it to wait for acknowledgements; dropping it does not cancel an invalidation"]
 pub struct Acked<'a> {
@@ -140,10 +138,8 @@ impl<'a> Acked<'a> {
         self.timeout(timeout)
     }
 
-    /// Publishes the invalidation even if the wait is refused. Use it once the source has changed.
-    ///
-    /// Awaiting still fails with [`AckError::TooFewPeers`], [`AckError::TooFewZones`] or
-    /// [`AckError::TooMany`], but only after the invalidation was applied here and queued.
+    /// Keeps the invalidation even if [`check`](Self::check) fails, so that dropping the builder
+    /// still publishes it.
     pub const fn publish_regardless(mut self) -> Self {
         self.publishes_regardless = true;
         self
@@ -151,8 +147,8 @@ impl<'a> Acked<'a> {
 
     /// Checks that the live members can meet the requirement, without publishing anything.
     ///
-    /// Awaiting performs the same check first. If this method returns an error, dropping the
-    /// builder discards its invalidation. If it succeeds, [dropping](Acked) still invalidates.
+    /// Call this before changing the source. If it returns an error, dropping the builder discards
+    /// its invalidation. If it succeeds, [dropping](Acked) still invalidates.
     ///
     /// # Errors
     ///
@@ -180,12 +176,8 @@ impl<'a> Acked<'a> {
     }
 
     async fn run(self) -> Result<Acks, AckError> {
-        let slot = self.check().and_then(|()| reserve_slot(&self.mailbox));
+        let slot = self.check_quorum().and_then(|()| reserve_slot(&self.mailbox));
         let slot = slot.inspect_err(|_| self.mailbox.ack_log().count(AckResult::Refused));
-        if let (Err(error), false) = (&slot, self.publishes_regardless) {
-            self.refusal.set();
-            return Err(error.clone());
-        }
         let Self { publish, refusal, mailbox, time, quorum, targets, priority, timeout, .. } = self;
         let timeout = timeout.min(TIMEOUT_MAX);
         let is_urgent = publish.is_some();
@@ -337,8 +329,7 @@ pub struct Missing {
 
 /// An error returned when waiting for acknowledgements.
 ///
-/// Only [`Unconfirmed`](Self::Unconfirmed), [`Interrupted`](Self::Interrupted) and
-/// [`PublishError::Incomplete`] occur after publishing, unless [`Acked::publish_regardless`] is set.
+/// An awaited invalidation has been published unless the error is [`Publish`](Self::Publish).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum AckError {
@@ -346,7 +337,7 @@ pub enum AckError {
     /// [`PublishError::Incomplete`].
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// Fewer other peers are live than must acknowledge. Nothing was published.
+    /// Fewer other peers are live than must acknowledge.
     #[error("not enough live peers to acknowledge: {wanted} required, {live} live")]
     TooFewPeers {
         /// The number of acknowledgements required.
@@ -354,7 +345,7 @@ pub enum AckError {
         /// The number of other live peers. For a targeted invalidation, only targets count.
         live: usize,
     },
-    /// The other live peers span fewer zones than required. Nothing was published.
+    /// The other live peers span fewer zones than required.
     #[error(
         "not enough zones to acknowledge: {wanted} required, {} with live peers [{}]",
         live.len(),
@@ -366,10 +357,10 @@ pub enum AckError {
         /// The zones that have a live peer other than this one.
         live: Vec<String>,
     },
-    /// The timeout is zero. Nothing was published.
+    /// The timeout is zero.
     #[error("the acknowledgement timeout must be greater than zero")]
     ZeroTimeout,
-    /// The limit of 4,096 concurrent waits on this peer was reached. Nothing was published.
+    /// The limit of 4,096 concurrent waits on this peer was reached.
     #[error("too many calls are waiting for acknowledgements (limit {max}); try again later")]
     TooMany {
         /// The maximum number of concurrent waits.

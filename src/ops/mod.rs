@@ -2,6 +2,7 @@
 //! messages and acknowledgements.
 
 mod acks;
+mod announce;
 #[cfg(feature = "regions")]
 mod forward;
 mod invalidate;
@@ -11,6 +12,8 @@ mod refusal;
 
 pub(crate) use self::acks::query_acks;
 pub use self::acks::{Ack, AckError, Acked, Acks, Missing};
+pub use self::announce::AnnounceError;
+pub(crate) use self::announce::{SilentPeers, acknowledged};
 #[cfg(feature = "regions")]
 pub(crate) use self::forward::forward;
 pub use self::invalidate::Invalidate;

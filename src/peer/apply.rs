@@ -14,7 +14,7 @@ use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 
 use super::{Driver, Event, Peer};
-use crate::bugs::{Bug, Bugs};
+use crate::bugs::{Bug, Bugs, StalenessBug};
 use crate::registry::{AnyCache, Invalidation, Record, Registry};
 use crate::{log, trace};
 
@@ -34,12 +34,21 @@ impl Peer {
         self.traced_keys.record_transfers(&mut self.node, &self.registry);
         // Update the services first, so that a cache miss cannot reload an old value from a replica.
         let is_done = self.services.apply(&self.node, &self.arrivals, || driver.now());
-        let Self { node, registry, hasher, hashes, text_pool, bugs, .. } = self;
+        let Self { node, registry, hasher, hashes, text_pool, bugs, held_intents, .. } = self;
         let mut receiver = Receiver { node, registry, hasher, bugs: *bugs, current: None, hashes };
         for (index, arrival) in self.arrivals.iter().enumerate() {
-            if is_done.get(index) != Some(&true) {
-                arrival.body.for_each_run_in(text_pool, |run| receiver.handle_run(arrival, run));
+            if is_done.get(index) == Some(&true) {
+                continue;
             }
+            let mut first = arrival.first;
+            arrival.body.for_each_run_in(text_pool, |run| {
+                if run.note.as_ref().is_some_and(|note| note.intent.is_some()) {
+                    held_intents.receive((arrival, first), run, (node, hasher), driver.now().at);
+                }
+                // The cast widens.
+                first.0 += run.records.len() as u64;
+                receiver.handle_run(arrival, run);
+            });
         }
         receiver.close();
         driver.on_event(&self.node, Event::Applied(&self.arrivals));
@@ -64,7 +73,11 @@ impl<'a> Receiver<'a> {
     #[inline]
     fn handle_run(&mut self, arrival: &Arrival, run: &Run<'a>) {
         let &Run { namespace, kind, ref records, ref note } = run;
-        if kind == RecordKind::Message || note.as_ref().is_some_and(|it| !self.is_targeted(it)) {
+        let is_skipped = |note: &Note| {
+            note.is_pending() && !StalenessBug::IntentsInvalidate.is_injected()
+                || !self.is_targeted(note)
+        };
+        if kind == RecordKind::Message || note.as_ref().is_some_and(is_skipped) {
             return;
         }
         if let Some(note) = note {

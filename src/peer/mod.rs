@@ -7,6 +7,7 @@
 mod ack_waits;
 mod apply;
 mod gathering;
+mod intents;
 mod overtakers;
 mod requests;
 mod token_waits;
@@ -29,6 +30,7 @@ use weft_proto::wire::record::{Record, RecordKind};
 
 pub(crate) use self::gathering::Carrier;
 use self::gathering::Gathering;
+use self::intents::{HeldIntents, Outlet, OwnIntents};
 use self::overtakers::Overtakers;
 use self::requests::Requests;
 use self::traced_keys::TracedKeys;
@@ -90,6 +92,8 @@ pub(crate) struct Peer {
     queue: Arc<PublishQueue>,
     requests: Requests,
     overtakers: Overtakers,
+    own_intents: OwnIntents,
+    held_intents: HeldIntents,
     hasher: KeyHasher,
     pub(crate) services: Services,
     /// Whether the services' writers may use the send window before the publish queue does.
@@ -133,6 +137,8 @@ impl Peer {
             queue,
             requests: Requests::default(),
             overtakers: Overtakers::default(),
+            own_intents: OwnIntents::default(),
+            held_intents: HeldIntents::default(),
             members_changed: false,
             leave_deadline: None,
             has_covered_writes: false,
@@ -188,6 +194,7 @@ impl Peer {
         self.services.commit(&self.node, now.at);
         if std::mem::take(&mut self.members_changed) {
             self.registry.mailbox().set_members(known_members(&self.node));
+            self.held_intents.update_members(&self.node, now.at);
         }
         if !self.requests.is_idle() {
             self.requests.serve(&mut self.node, driver.now());
@@ -216,6 +223,7 @@ impl Peer {
         self.services.stop();
         self.registry.mailbox().close();
         self.requests = Requests::default();
+        self.own_intents = OwnIntents::default();
     }
 
     /// Returns the time at which the next timer is due.
@@ -234,8 +242,28 @@ impl Peer {
             self.registry.next_repeat().map(Instant::from_nanos),
             writes,
             unqueued,
+            self.intents_deadline(),
         ];
         due.into_iter().flatten().min()
+    }
+
+    #[inline]
+    fn intents_deadline(&self) -> Option<Instant> {
+        if !self.has_intents() || self.has_left() {
+            return None;
+        }
+        let round = self.held_intents.next_round().filter(|_| self.node.has_room());
+        round.into_iter().chain(self.own_intents.deadline(&self.node)).min()
+    }
+
+    #[inline]
+    fn has_intents(&self) -> bool {
+        !self.own_intents.is_idle() || self.held_intents.next_round().is_some()
+    }
+
+    /// Returns `true` once the node has announced its last record.
+    fn has_left(&self) -> bool {
+        self.leave_deadline.is_none() && self.queue.is_closed()
     }
 
     /// Returns `true` if the driver may sleep. See [`PublishQueue::prepare_sleep`].
@@ -286,12 +314,19 @@ impl Peer {
         };
         self.node.handle_queued(driver.now(), queued());
         self.requests.accept(self.registry.mailbox(), queued);
+        let steps = self.registry.mailbox().intents.take();
+        if !steps.is_empty() {
+            self.own_intents.accept(steps, self.requests.queue_end(queued()), now.at);
+        }
         self.publish_batch(now);
         let published = |is_last| self.requests.on_fragment_published(is_last);
         self.services.publish_fragments(&mut self.node, now, published);
         let is_gathering = self.is_gathering(now.at);
         if self.queue.len() > 0 {
             self.drain_queue(now, is_gathering);
+        }
+        if self.has_intents() {
+            self.publish_intents(now);
         }
         let is_done = |deadline| {
             self.queue.is_done(self.has_covered_writes)
@@ -302,6 +337,21 @@ impl Peer {
             self.services.end_writes();
             self.node.set_silent_seeds(self.discovery.has_silent_seeds());
             self.node.leave(now);
+        }
+    }
+
+    fn publish_intents(&mut self, now: Now) {
+        if self.has_left() {
+            // This also ends the waits for acknowledgements.
+            self.own_intents = OwnIntents::default();
+            return;
+        }
+        let Self { node, requests, registry, .. } = self;
+        let mut outlet = Outlet { node, requests, registry, now };
+        self.own_intents.publish(&mut outlet);
+        if self.held_intents.next_round().is_some_and(|due| due <= now.at) && outlet.node.has_room()
+        {
+            self.held_intents.publish_rounds(&mut outlet);
         }
     }
 
@@ -396,6 +446,7 @@ impl Peer {
                 Output::Member(event) => {
                     self.members_changed = true;
                     requests.handle_member_event(event);
+                    self.own_intents.handle_member_event(event, now);
                 }
                 _ => {}
             }

@@ -13,6 +13,7 @@ use weft_proto::id::{KeyHasher, Origin, Seq};
 use weft_proto::limits::QUEUE_KEPT;
 use weft_proto::node::Node;
 use weft_proto::shards::{ShardSet, Touched};
+use weft_proto::wire::batch::Run;
 use weft_proto::wire::record::RecordKind;
 
 use crate::bugs::{StalenessBug, limited};
@@ -39,9 +40,10 @@ enum Applied {
     Flush(Box<Touched>, Seq),
 }
 
-/// Returns `true` if records of this kind are harmless to apply twice, and can matter to a loader.
-const fn is_invalidation(kind: RecordKind) -> bool {
-    !matches!(kind, RecordKind::Message | RecordKind::Lease | RecordKind::Value)
+/// Returns `true` if the records are harmless to apply twice, and can matter to a loader.
+fn is_invalidation(run: &Run<'_>) -> bool {
+    !matches!(run.kind, RecordKind::Message | RecordKind::Lease | RecordKind::Value)
+        && !run.is_pending()
 }
 
 impl Applied {
@@ -54,7 +56,7 @@ impl Applied {
         match self {
             Self::Batch(batch) => {
                 batch.body.for_each_run(|run| {
-                    if is_invalidation(run.kind) {
+                    if is_invalidation(&run) {
                         touched.add_by_name(run.namespace, &ShardSet::ALL);
                     }
                 });
@@ -70,7 +72,7 @@ impl Applied {
     fn invalidates(&self) -> bool {
         let Self::Batch(batch) = self else { return true };
         let mut invalidates = false;
-        batch.body.for_each_run(|run| invalidates |= is_invalidation(run.kind));
+        batch.body.for_each_run(|run| invalidates |= is_invalidation(&run));
         invalidates
     }
 }
@@ -181,7 +183,7 @@ impl Overtakers {
 fn repeat_batch(batch: &Arrival, node: &Node, registry: &Registry, hasher: &KeyHasher) {
     batch.body.for_each_run(|run| {
         let targets = run.note.as_ref().and_then(|note| note.targets.as_ref());
-        if is_invalidation(run.kind)
+        if is_invalidation(&run)
             && targets.is_none_or(|it| it.include(node.origin().peer, &node.config().zone))
             && let Some(cache) = registry.cache_named(run.namespace)
         {

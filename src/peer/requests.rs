@@ -29,6 +29,9 @@ const SLEEPERS_CLEANUP_MIN: usize = 2 * ACKS_MAX;
 /// seen but other peers may not have received yet.
 const RECENT_STREAM_WINDOW: Duration = Duration::from_secs(60);
 
+/// A place in the publish queue: the number of records of each priority before it, since the start.
+pub(super) type QueuePosition = [u64; Priority::COUNT];
+
 /// Mailbox requests that are still pending.
 #[derive(Default)]
 pub(crate) struct Requests {
@@ -135,6 +138,16 @@ impl Requests {
         self.deferred.iter_mut().for_each(|queue| queue.mark_ready(&published, self.numbered));
     }
 
+    /// Returns the position behind the records that are `queued`.
+    pub(super) fn queue_end(&self, queued: [usize; Priority::COUNT]) -> QueuePosition {
+        std::array::from_fn(|at| self.dequeued[at] + queued[at] as u64)
+    }
+
+    /// Returns `true` if every record before `position` has been dequeued.
+    pub(super) fn has_passed(&self, position: QueuePosition) -> bool {
+        position.iter().zip(&self.dequeued).all(|(before, dequeued)| before <= dequeued)
+    }
+
     /// Returns the sequence numbers that the accounted records have used.
     pub(crate) const fn numbered(&self) -> u64 {
         self.numbered
@@ -166,9 +179,7 @@ impl Requests {
         if requests.is_empty() {
             return;
         }
-        let queued = queued();
-        let queued = std::array::from_fn(|at| self.dequeued[at] + queued[at] as u64);
-        let barrier = Barrier { queued, numbered: 0 };
+        let barrier = Barrier { queued: self.queue_end(queued()), numbered: 0 };
         for request in requests {
             match request {
                 Request::Issue(reply) => {

@@ -63,7 +63,7 @@ pub trait Call: Sized {
 ///
 /// It works on any executor. If it is dropped unfinished, an [`Invalidate`](crate::Invalidate)
 /// or a [lease revocation](crate::invalidation::Lease::revoke) still takes effect. Any other call has none,
-/// except that a write may have been [announced](crate::CacheBuilder::announce_writes).
+/// except that a write may have published its [intent](crate::Write#intents).
 #[must_use = "await this future to get the result of the call"]
 pub struct Publishing<C> {
     call: C,

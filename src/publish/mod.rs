@@ -16,7 +16,7 @@ pub use self::entry_options::EntryOptions;
 pub(crate) use self::outcome::{Published, WriteOutcome};
 pub(crate) use self::publisher::{FeedQueue, Membership, Publisher};
 pub(crate) use self::queue::{
-    CapacityWait, Entry, Outgoing, PublishQueue, RUN_KEYS_MAX, Slots, WRITE_DRAIN_TIMEOUT, WakeFor,
-    WriteSlot,
+    ALLOCATION_BYTES, CapacityWait, Entry, OtherKey, Outgoing, PublishQueue, RUN_KEYS_MAX, Slots,
+    WRITE_DRAIN_TIMEOUT, WakeFor, WriteSlot,
 };
 pub(crate) use self::riders::{RIDER_BYTES_MAX, Riders};

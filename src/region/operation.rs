@@ -34,7 +34,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60 * 60);
 /// together.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The maximum number of concurrent waits per peer, which matches the number of requests a link
-/// serves. Further calls are refused before they publish.
+/// serves. Further waits are refused.
 const PENDING_MAX: usize = 1_024;
 
 /// A write and its progress in other regions.
@@ -50,8 +50,7 @@ pub struct Operation {
 
 /// An error returned when waiting for other regions or querying an operation.
 ///
-/// The write has been published after [`TimedOut`](Self::TimedOut), and may have been after
-/// [`Publish`](Self::Publish). The other errors mean that the call published nothing.
+/// An awaited invalidation has been published unless the error is [`Publish`](Self::Publish).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum OperationError {
@@ -126,7 +125,7 @@ pub enum OperationError {
 /// effect and only the wait is abandoned. Dropping it publishes nothing if:
 ///
 /// - [`cancel_on_drop`](Invalidate::cancel_on_drop) was called on the invalidation, or
-/// - [`check`](Self::check) or `.await` returned an error that means nothing was published.
+/// - [`check`](Self::check) returned an error.
 ///
 /// # Errors
 ///
@@ -451,7 +450,8 @@ impl Wait<'_> {
     }
 
     async fn run(self) -> Result<Operation, OperationError> {
-        let awaited = self.check()?;
+        // After an error, dropping the invalidation publishes it.
+        let awaited = self.awaited_regions()?;
         let Self { regions, mut id, refusal, namespace, stage, quorum, time_limit, .. } = self;
         let (deadline, wanted) =
             (regions.runtime.now() + time_limit.min(TIMEOUT_MAX), quorum.unwrap_or(awaited.len()));
@@ -483,7 +483,7 @@ impl<'a> IntoFuture for Wait<'a> {
             if self.stage == Stage::Sent {
                 return self.run().await;
             }
-            let slot = WaitSlot::acquire(&self.regions.mesh).inspect_err(|_| self.refusal.set())?;
+            let slot = WaitSlot::acquire(&self.regions.mesh)?;
             let result = self.run().await;
             slot.finish(&result);
             result

@@ -11,6 +11,7 @@ use weft_proto::wire::push::PushRecord;
 use super::auditable::Auditable;
 use super::{Invalidation, OpenWrites, Repeats};
 use crate::key_trace::TracedCopy;
+use crate::publish::Outgoing;
 use crate::types::Figure;
 
 /// A cache with its value type erased.
@@ -27,10 +28,14 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
     fn remove_each(&self);
     /// Records that the application, on any peer, invalidates this cache through dependencies.
     fn note_cascade(&self);
-    /// Returns the pending repeats, if the cache has `repeat_after`.
+    /// Returns the pending repeats, if the cache has any.
     fn repeats(&self) -> Option<&Repeats>;
     /// Returns the writes in flight.
     fn open_writes(&self) -> &OpenWrites;
+    /// Starts to track the loads of the entries that `records` will invalidate, by `task` or others.
+    fn begin_guard(&self, records: &[Outgoing], task: Option<u32>) -> Option<u64>;
+    /// Removes the values of those loads.
+    fn end_guard(&self, id: u64);
     /// See `Store::freeze`. Only [`together`] may call this.
     fn freeze(&self) -> Frozen<'_>;
     /// Applies and counts key invalidations from another peer.

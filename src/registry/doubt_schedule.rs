@@ -5,21 +5,22 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
 
 use weft_proto::id::{KeyHash, Namespace};
 use weft_proto::wire::note::Note;
 use weft_proto::wire::record::RecordKind;
 
-use super::repeats::ALLOCATION_BYTES;
 use crate::bugs::{StalenessBug, limited};
 use crate::log;
-use crate::publish::Outgoing;
+use crate::mailbox::Intent;
+use crate::publish::{ALLOCATION_BYTES, Outgoing};
 use crate::tree::CollectTree as _;
 
 const SECOND: u64 = 1_000_000_000;
 /// The seconds from a drop to each invalidation. The last two cover 30 s on a clock that runs a
 /// tenth too fast. There are two because guards drop in reverse, an outer cache's before the inner.
-const ROUNDS: [u64; 7] = [1, 2, 4, 8, 16, 34, 36];
+pub(crate) const ROUNDS: [u64; 7] = [1, 2, 4, 8, 16, 34, 36];
 const LAST: usize = ROUNDS.len() - 1;
 /// The drops of a record within this time share one invalidation when its rounds have restarted.
 /// That falls between their last two rounds, and so precedes the last one of an outer cache.
@@ -49,6 +50,8 @@ pub(super) struct Doubt {
     pub(super) record: Outgoing,
     /// `false` for a local cache or key.
     pub(super) is_published: bool,
+    /// Lets other peers continue the rounds if this one dies.
+    pub(super) intent: Option<Arc<Intent>>,
     fingerprint: u64,
     /// The time and number of the latest drop.
     dropped: (u64, u64),
@@ -65,8 +68,17 @@ impl Doubt {
         let Outgoing { kind, namespace, hash, text, others, .. } = &record;
         let parts = (namespace, kind.label(), hash, text, others);
         let fingerprint = BuildHasherDefault::<DefaultHasher>::new().hash_one(parts);
-        let (round, overflow_end, earlier) = Default::default();
-        Box::new(Self { record, is_published, fingerprint, dropped, round, overflow_end, earlier })
+        let (intent, round, overflow_end, earlier) = Default::default();
+        Box::new(Self {
+            record,
+            is_published,
+            intent,
+            fingerprint,
+            dropped,
+            round,
+            overflow_end,
+            earlier,
+        })
     }
 
     /// Returns all that determines which entries the record reaches. Reasons and traces do not.
@@ -85,33 +97,36 @@ impl Doubt {
     }
 
     fn bytes(&self) -> usize {
-        let Outgoing { text, note, others, .. } = &self.record;
-        let texts = text.iter().chain(others.iter().flat_map(|(_, text)| text));
-        // Both trees' nodes may be less than half full, and a note may own a reason.
+        // Both trees' nodes may be less than half full.
         (size_of::<Self>() + ALLOCATION_BYTES + 5 * size_of::<(Turn, u64)>())
-            + texts.map(|text| text.len() + ALLOCATION_BYTES).sum::<usize>()
-            + size_of_val(&**others)
-            + note.as_ref().map_or(0, |_| 3 * size_of::<Note>())
+            + self.record.heap_bytes()
             + self.earlier.capacity() * size_of::<Turn>()
     }
 }
 
 /// Returns a record that invalidates the whole namespace of `record`, in every region.
-pub(super) fn widened(record: Outgoing) -> Outgoing {
+pub(crate) fn widened(record: Outgoing) -> Outgoing {
     let (kind, hash, others) = (RecordKind::Namespace, KeyHash(0), Box::default());
     Outgoing { kind, hash, text: None, note: None, others, ..record }
 }
 
 impl Schedule {
-    pub(super) fn add(&mut self, record: Outgoing, is_published: bool, now: u64) {
+    pub(super) fn add(
+        &mut self,
+        record: Outgoing,
+        is_published: bool,
+        intent: Option<Arc<Intent>>,
+        now: u64,
+    ) {
         self.drops += 1;
         let mut doubt = Doubt::new(record, is_published, (now, self.drops));
+        doubt.intent = intent;
         let bytes = match self.bytes.get(&doubt.record.namespace) {
             _ if StalenessBug::SharesOverflow.is_injected() => self.bytes.values().sum(),
             own => own.copied().unwrap_or(0),
         };
         if bytes + doubt.bytes() > limited(BYTES_MAX) {
-            return self.overflow(doubt.record, is_published, now);
+            return self.overflow(*doubt, now);
         }
         let same = self.turns.get(&doubt.fingerprint).copied();
         let same = same.filter(|turn| self.pending[turn].reach() == doubt.reach());
@@ -127,7 +142,7 @@ impl Schedule {
         self.insert(doubt);
     }
 
-    fn overflow(&mut self, record: Outgoing, is_published: bool, now: u64) {
+    fn overflow(&mut self, Doubt { record, is_published, intent, .. }: Doubt, now: u64) {
         if now >= self.overflow.0 {
             self.overflow = (now + OVERFLOW_PERIOD, BTreeSet::new());
         }
@@ -140,6 +155,8 @@ impl Schedule {
             );
             let mut flush =
                 Doubt::new(widened(record), is_published, (self.overflow.0, self.drops));
+            let widen = |intent: Arc<Intent>| intent.open_another(flush.record.clone());
+            flush.intent = intent.and_then(widen).map(Intent::doubt);
             // Its time lies ahead, so no drop may take its place.
             (flush.round, flush.fingerprint) = (LAST - 1, !flush.fingerprint);
             self.insert(flush);
@@ -151,8 +168,9 @@ impl Schedule {
         self.pending.first_key_value().map(|((due, _), doubt)| (*due, &**doubt))
     }
 
-    /// Takes the record of the next invalidation, and schedules the one after it.
-    pub(super) fn advance(&mut self) -> Option<Outgoing> {
+    /// Takes the record of the next invalidation, and schedules the one after it. The intent must
+    /// stay open until that record is queued.
+    pub(super) fn advance(&mut self) -> Option<(Outgoing, Option<Arc<Intent>>)> {
         let turn = *self.pending.first_key_value()?.0;
         let mut doubt = self.remove(turn)?;
         if doubt.round == 0 {
@@ -163,11 +181,11 @@ impl Schedule {
         } else {
             doubt.round += 1;
         }
-        let record = doubt.record.clone();
+        let next = (doubt.record.clone(), doubt.intent.clone());
         if doubt.round <= LAST {
             self.insert(doubt);
         }
-        Some(record)
+        Some(next)
     }
 
     /// Returns the number of records that other peers still need.
@@ -176,11 +194,11 @@ impl Schedule {
     }
 
     /// Removes those records, and returns them in the order of their drops.
-    pub(super) fn take_published(&mut self) -> Vec<Outgoing> {
+    pub(super) fn take_published(&mut self) -> Vec<Doubt> {
         let published = self.pending.iter().filter(|(_, doubt)| doubt.is_published);
         let turns: BTreeMap<_, _> =
             published.map(|(turn, it)| (it.dropped.1, *turn)).collect_tree();
-        turns.into_values().filter_map(|turn| Some(self.remove(turn)?.record)).collect()
+        turns.into_values().filter_map(|turn| Some(*self.remove(turn)?)).collect()
     }
 
     fn insert(&mut self, doubt: Box<Doubt>) {

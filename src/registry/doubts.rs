@@ -13,6 +13,7 @@ use weft_proto::wire::note::Priority;
 use super::doubt_schedule::{Schedule, widened};
 use super::{AnyCache, ChangeGuard, Entry, Record, Registry};
 use crate::bugs::StalenessBug;
+use crate::mailbox::Intent;
 use crate::publish::{Outgoing, Publisher};
 use crate::types::PublishError;
 
@@ -29,8 +30,9 @@ pub(super) struct Doubts {
     serial: u64,
     /// The mesh's publisher, without its membership.
     publisher: Option<Publisher>,
-    /// The number of writes that were still in doubt when the peer left.
-    abandoned: usize,
+    /// The intents of the writes that were still in doubt when the peer left. They stay open, so that
+    /// the other peers continue their rounds.
+    abandoned: Vec<Option<Arc<Intent>>>,
 }
 
 impl Doubts {
@@ -74,7 +76,12 @@ impl Registry {
     }
 
     /// Schedules the later invalidations of a dropped write. Without a `publisher`, they are local.
-    pub(crate) fn doubt(self: &Arc<Self>, record: Outgoing, publisher: Option<&Publisher>) {
+    pub(crate) fn doubt(
+        self: &Arc<Self>,
+        record: Outgoing,
+        publisher: Option<&Publisher>,
+        intent: Option<Arc<Intent>>,
+    ) {
         // In a fork, the lock may be held forever.
         if !self.mailbox.is_here() || StalenessBug::ForgetsDoubts.is_injected() {
             return;
@@ -83,11 +90,20 @@ impl Registry {
         publisher.into_iter().for_each(|it| doubts.set_publisher(it));
         let due = |doubts: &Doubts| doubts.dropped.next().map_or(u64::MAX, |(due, _)| due);
         let before = due(&doubts);
-        doubts.dropped.add(record, publisher.is_some(), self.time.now().as_nanos());
+        let intent = intent.filter(|_| !StalenessBug::DropResolves.is_injected());
+        doubts.dropped.add(record, publisher.is_some(), intent, self.time.now().as_nanos());
         let is_earlier = due(&doubts) < before;
         drop(doubts);
         if is_earlier {
             self.wake_housekeeper();
+        }
+    }
+
+    /// Applies a record that the event loop is about to publish itself.
+    pub(crate) fn apply_published(&self, record: &Outgoing) {
+        match self.cache_named(record.namespace.as_str()) {
+            Some(cache) => apply(&*cache, record),
+            None => self.resumption.mark_missed(record.namespace.as_str()),
         }
     }
 
@@ -106,7 +122,7 @@ impl Registry {
             if matches!(slots, Err(PublishError::Backpressure)) {
                 return Some(RETRY);
             }
-            let record = doubts.dropped.advance()?;
+            let (record, _intent) = doubts.dropped.advance()?;
             drop(doubts);
             let cache = self.read().get(record.namespace.as_str()).and_then(Entry::cache);
             let cache = cache.filter(|it| publisher.is_none() || !it.is_local());
@@ -122,8 +138,11 @@ impl Registry {
     pub(crate) fn abandon_doubts(&self) {
         let mut doubts = self.doubts();
         let Some(publisher) = doubts.publisher.clone() else { return };
-        let published = doubts.dropped.take_published();
-        doubts.abandoned += published.len();
+        let mut published = Vec::new();
+        for doubt in doubts.dropped.take_published() {
+            doubts.abandoned.push(doubt.intent);
+            published.push(doubt.record);
+        }
         drop(doubts);
         let mut held = self.held_records();
         // Their order is unknown, so a second pass puts each outer cache after its inner one.
@@ -143,7 +162,7 @@ impl Registry {
             return 0;
         }
         let doubts = self.doubts();
-        doubts.abandoned + doubts.held.len() + doubts.dropped.published()
+        doubts.abandoned.len() + doubts.held.len() + doubts.dropped.published()
     }
 
     fn doubts(&self) -> MutexGuard<'_, Doubts> {

@@ -11,6 +11,8 @@ pub(crate) enum Invalidation<'a> {
     Keys(&'a [u64]),
     /// The same, but readers of several keys see all removals or none.
     Group(&'a [u64]),
+    /// The same as `Keys`, except for written and pushed values.
+    Loaded(&'a [u64]),
     /// The entries stored with this tag.
     Tag(&'a [u8]),
     /// The entry with this key hash, followed by the entries that depend on its key.

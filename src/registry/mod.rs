@@ -16,6 +16,7 @@ mod auditable;
 mod discovery;
 mod doubt_schedule;
 mod doubts;
+mod guards;
 mod housekeeper;
 pub(crate) mod inherited;
 mod invalidation;
@@ -51,8 +52,10 @@ pub(crate) use self::any_cache::{AnyCache, ChangeGuard, OwnedChangeGuard};
 pub(crate) use self::auditable::{Auditable, AuditedValue};
 use self::discovery::Discovered;
 pub(crate) use self::discovery::{Discovery, FIRST_PEER_LATCH};
+pub(crate) use self::doubt_schedule::{ROUNDS as DOUBT_ROUNDS, widened};
 use self::doubts::Doubts;
 pub(crate) use self::doubts::Held;
+pub(crate) use self::guards::{Guarded, Guards};
 use self::housekeeper::Housekeeper;
 use self::inherited::InheritedCaches;
 pub(crate) use self::invalidation::Invalidation;
@@ -201,6 +204,11 @@ impl Registry {
         DECODES.leave(decode);
     }
 
+    /// Returns `true` if the simulator runs this peer, on the caller's own thread.
+    pub(crate) const fn is_simulated(&self) -> bool {
+        self.housekeeper.is_none()
+    }
+
     /// Runs the pending decoding jobs, in place of the decoder thread.
     #[cfg(feature = "sim")]
     pub(crate) fn decode(&self) {
@@ -345,6 +353,11 @@ impl Registry {
         self.read().get(name).filter(|entry| !entry.namespace.is_local)?.cache()
     }
 
+    /// Like [`cache_named`](Self::cache_named), but also finds a local cache.
+    pub(crate) fn any_cache(&self, name: &str) -> Option<Arc<dyn AnyCache>> {
+        self.read().get(name)?.cache()
+    }
+
     /// Invalidates the entries that unrecoverable records may have affected.
     ///
     /// `missed_records` is `false` only for the flush after joining, when this peer knows the
@@ -370,7 +383,9 @@ impl Registry {
                 if missed_records {
                     cache.mark_missed_records();
                 }
-                if StalenessBug::FlushesUnrepeated.is_injected() {
+                // By default, the values that a process loads as it starts stay.
+                let is_repeated = missed_records || cache.repeats().is_some_and(Repeats::is_strict);
+                if !is_repeated || StalenessBug::FlushesUnrepeated.is_injected() {
                     cache.repeat(false, Invalidation::Shards(&shards));
                 } else {
                     cache.apply(Invalidation::Shards(&shards));

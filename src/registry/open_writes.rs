@@ -13,6 +13,7 @@ use weft_proto::wire::note::Note;
 use weft_proto::wire::record::RecordKind;
 
 use super::Registry;
+use crate::bugs::StalenessBug;
 use crate::publish::Outgoing;
 use crate::reserved::OPEN_WRITE_REASON;
 use crate::runtime::current_task;
@@ -28,8 +29,15 @@ const LOCAL: u32 = 1;
 const LOADED: u32 = 2;
 /// Set once a loaded value of the key may have been cached.
 const FILLED: u32 = 4;
+/// The next four bits count the loads in other tasks, up to [`PRIVATE_LOADS`].
+const ONE_LOAD: u32 = 8;
 /// The other bits identify the task that began the write. A collision only costs a load.
-const TASK_SHIFT: u32 = 3;
+const TASK_SHIFT: u32 = 7;
+
+/// A transaction can move to another task, so the first loads in other tasks are private too. If all
+/// were, a hot key under overlapping writes would hardly be cached.
+pub(super) const PRIVATE_LOADS: u32 = 8;
+const _: () = assert!(PRIVATE_LOADS * ONE_LOAD < 1 << TASK_SHIFT);
 
 /// The key hashes of one cache's open writes. Relaxed ordering is enough: a load within a write's
 /// transaction is ordered between its beginning and its end, and a leaving peer reads the cells half
@@ -98,31 +106,46 @@ impl OpenWrites {
 
     /// Records that the current task loads a key. Returns `true` if that may happen within the
     /// transaction of an open write, in which case the value must not reach other callers.
-    ///
-    /// That is so in the write's own task. A transaction can also move to another task, so it is
-    /// assumed of the first load as well. Assuming it of all would leave a hot key uncached.
     #[inline]
     pub(crate) fn begin_load(&self, hash: KeyHash) -> bool {
-        self.mark(hash, LOADED, |state| state & LOADED == 0 || is_own(state))
+        self.visit(hash, |state| {
+            let before = state.fetch_or(LOADED, Relaxed);
+            let count = |state: u32| {
+                let loads = state % (1 << TASK_SHIFT) / ONE_LOAD;
+                (loads < PRIVATE_LOADS).then_some(state + ONE_LOAD)
+            };
+            is_own(before)
+                || StalenessBug::AllLoadsPrivate.is_injected()
+                || state.try_update(Relaxed, Relaxed, count).is_ok()
+        })
     }
 
     /// Records that a loaded value is about to be cached. Returns `true` if the current task has an
     /// open write of the key, which may have begun after the load.
     #[inline]
     pub(crate) fn end_load(&self, hash: KeyHash) -> bool {
-        self.mark(hash, FILLED, is_own)
+        self.visit(hash, |state| is_own(state.fetch_or(FILLED, Relaxed)))
     }
 
-    /// Returns `true` if a load of the key has begun or ended during this write.
-    pub(crate) fn was_loaded(&self, hash: KeyHash, Listed(step): Listed) -> bool {
-        let cell = self.cells.get().filter(|_| step < PROBES_MAX).map(|it| cell(it, hash, step));
-        cell.is_some_and(|it| it.state.load(Relaxed) & (LOADED | FILLED) != 0)
+    /// Returns `true` if a load of the key has begun during this write.
+    pub(crate) fn was_loaded(&self, hash: KeyHash, listed: Listed) -> bool {
+        self.state(hash, listed) & LOADED != 0
     }
 
-    /// Sets `flag` for the open writes of a key. Returns `true` if `test` holds for the previous
-    /// state of any, or if one may be unlisted.
+    /// Returns `true` if a loaded value of the key may have been stored during this write.
+    pub(crate) fn was_filled(&self, hash: KeyHash, listed: Listed) -> bool {
+        self.state(hash, listed) & FILLED != 0
+    }
+
+    fn state(&self, hash: KeyHash, Listed(step): Listed) -> u32 {
+        let cells = self.cells.get().filter(|_| step < PROBES_MAX);
+        cells.map_or(0, |cells| cell(cells, hash, step).state.load(Relaxed))
+    }
+
+    /// Calls `test` with the state of each open write of a key. Returns `true` if it holds for any,
+    /// or if one may be unlisted.
     #[inline]
-    fn mark(&self, hash: KeyHash, flag: u32, test: impl Fn(u32) -> bool) -> bool {
+    fn visit(&self, hash: KeyHash, test: impl Fn(&AtomicU32) -> bool) -> bool {
         let Some(cells) = self.cells.get() else { return false };
         let first = cell(cells, hash, 0);
         let is_crowded = first.displaced.load(Relaxed) > 0;
@@ -132,7 +155,7 @@ impl OpenWrites {
         let probes = (0..PROBES_MAX).map(|step| cell(cells, hash, step));
         let own = probes.filter(|cell| cell.hash.load(Relaxed) == hash.0);
         let may_be_unlisted = is_crowded && self.unlisted.load(Relaxed) > 0;
-        own.fold(may_be_unlisted, |any, cell| test(cell.state.fetch_or(flag, Relaxed)) || any)
+        own.fold(may_be_unlisted, |any, cell| test(&cell.state) || any)
     }
 }
 

@@ -1,11 +1,10 @@
-//! `repeat_after`: applies each invalidation of a cache again after a delay, on this peer only.
+//! Applies each invalidation of a cache again after a delay, on this peer only.
 //!
 //! A cache queues whatever invalidates it, in slots on a grid that all caches share. A repeat is
-//! neither published nor repeated.
+//! neither published nor repeated. With an explicit `repeat_after`, repeats are *strict*: the cache
+//! is emptied in place of any that it cannot make. The default never empties a cache.
 
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use weft_proto::shards::ShardSet;
 
 use super::Invalidation;
 use crate::bugs::{StalenessBug, limited};
+use crate::publish::ALLOCATION_BYTES;
 use crate::types::Figure;
 
 /// The distance between due times, which limits the event loop to ten more wake-ups a second.
@@ -23,15 +23,15 @@ pub(crate) const SLOT: Duration = Duration::from_millis(100);
 /// The memory for the items of one cache: up to half a million keys. With the slots themselves and
 /// the [writes in doubt](super::doubts), that is about 8 MiB.
 const BYTES_MAX: usize = 4 << 20;
-/// The allocator's overhead per allocation.
-pub(super) const ALLOCATION_BYTES: usize = 32;
+/// Covers the usual lag of a database replica, and an invalidation just before its commit.
+const DELAY_DEFAULT: Duration = Duration::from_secs(5);
 
 /// The pending repeats of one cache. Times are in nanoseconds since boot.
 pub(crate) struct Repeats {
-    pub(crate) delay: Duration,
+    /// The delay in nanoseconds, with a margin for a fast clock.
+    delay: u64,
+    is_strict: bool,
     queue: Mutex<Queue>,
-    pub(crate) failed_announcements: AtomicU64,
-    pub(crate) late_writes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -53,6 +53,8 @@ pub(super) struct Slot {
     clears: bool,
     /// The plain key invalidations, which are most items.
     keys: Vec<u64>,
+    /// The keys of writes and pushes, whose own values stay.
+    written: Vec<u64>,
     /// The other items, and whether each is soft.
     others: Vec<(bool, Item)>,
     bytes: usize,
@@ -69,18 +71,25 @@ enum Item {
 }
 
 impl Repeats {
-    pub(crate) fn new(delay: Duration) -> Self {
-        let (failed_announcements, late_writes) = Default::default();
-        Self { delay, queue: Mutex::default(), failed_announcements, late_writes }
+    /// Creates strict repeats with the application's `delay`, or else the default ones.
+    pub(crate) fn new(delay: Option<Duration>) -> Self {
+        // The clock may run a tenth too fast.
+        let margin = if StalenessBug::NoSlewMargin.is_injected() { 9 } else { 10 };
+        // The cast is lossless for a minute.
+        let nanos = (delay.unwrap_or(DELAY_DEFAULT) * margin / 9).as_nanos() as u64;
+        let is_strict = delay.is_some() || StalenessBug::StrictByDefault.is_injected();
+        Self { delay: nanos, is_strict, queue: Mutex::default() }
+    }
+
+    #[inline]
+    pub(crate) const fn is_strict(&self) -> bool {
+        self.is_strict
     }
 
     /// Queues an invalidation that has been applied, and returns when it is due.
     pub(crate) fn push(&self, time: &TimeSource, soft: bool, item: Invalidation<'_>) -> u64 {
         let queue = &mut *self.queue();
-        // The clock may run a tenth too fast.
-        let margin = if StalenessBug::NoSlewMargin.is_injected() { 9 } else { 10 };
-        // The casts are lossless for a minute.
-        let due = time.now().as_nanos() + (self.delay * margin / 9).as_nanos() as u64;
+        let due = time.now().as_nanos() + self.delay;
         let due = due.next_multiple_of(SLOT.as_nanos() as u64);
         if queue.slots.back().is_none_or(|slot| slot.due != due) {
             queue.slots.push_back(Slot { due, ..Slot::default() });
@@ -90,7 +99,7 @@ impl Repeats {
         let clears = !soft && matches!(item, Invalidation::Shards(shards) if shards.is_all());
         let overflows =
             !clears && !slot.add(soft, item, limited(BYTES_MAX).saturating_sub(queue.bytes));
-        if clears || overflows && !StalenessBug::DropsOnOverflow.is_injected() {
+        if clears || overflows && self.is_strict && !StalenessBug::DropsOnOverflow.is_injected() {
             *slot = Slot { due, again: slot.again, clears: true, ..Slot::default() };
         }
         queue.overflows += u64::from(overflows);
@@ -110,24 +119,14 @@ impl Repeats {
         self.queue().slots.iter().filter(|it| it.clears).map(|it| it.due.max(it.again)).max()
     }
 
-    pub(crate) fn metrics(&self) -> [Figure; 4] {
+    pub(crate) fn metrics(&self) -> [Figure; 2] {
         let queue = self.queue();
         [
             ("weft_repeat_bytes", queue.bytes as u64, "Memory used by pending repeats."),
             (
                 "weft_repeat_overflows_total",
                 queue.overflows,
-                "Full invalidations caused by too many pending repeats.",
-            ),
-            (
-                "weft_announcements_failed_total",
-                self.failed_announcements.load(Relaxed),
-                "Announcements that no peer acknowledged.",
-            ),
-            (
-                "weft_announcements_outlasted_total",
-                self.late_writes.load(Relaxed),
-                "Writes that ended more than repeat_after after their announcement.",
+                "Repeats that did not fit. With repeat_after, the cache is emptied instead.",
             ),
         ]
     }
@@ -173,6 +172,10 @@ impl Slot {
                 let fits = reserve(&mut self.keys, hashes.len(), &mut self.bytes, bytes_max);
                 return fits.then(|| self.keys.extend_from_slice(hashes)).is_some();
             }
+            Invalidation::Loaded(hashes) => {
+                let fits = reserve(&mut self.written, hashes.len(), &mut self.bytes, bytes_max);
+                return fits.then(|| self.written.extend_from_slice(hashes)).is_some();
+            }
             Invalidation::Keys(hashes) | Invalidation::Group(hashes) => {
                 (Item::Group(hashes.into()), size_of_val(hashes))
             }
@@ -184,9 +187,13 @@ impl Slot {
             // Nothing can be stored under an ended lease, and a repeat would end its next grant.
             Invalidation::Lease(_) => return true,
         };
-        self.bytes += bytes + ALLOCATION_BYTES;
-        let fits = reserve(&mut self.others, 1, &mut self.bytes, bytes_max);
-        fits.then(|| self.others.push((soft, item))).is_some()
+        let mut total = self.bytes + bytes + ALLOCATION_BYTES;
+        let fits = reserve(&mut self.others, 1, &mut total, bytes_max);
+        if fits {
+            self.bytes = total;
+            self.others.push((soft, item));
+        }
+        fits
     }
 
     pub(super) fn items(&self) -> impl Iterator<Item = (bool, Invalidation<'_>)> {
@@ -202,7 +209,7 @@ impl Slot {
             };
             (*soft, item)
         });
-        [(false, first)].into_iter().chain(others)
+        [(false, first), (false, Invalidation::Loaded(&self.written))].into_iter().chain(others)
     }
 }
 

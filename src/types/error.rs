@@ -479,7 +479,7 @@ pub enum CacheError {
     #[error("immediate_timeout must be greater than zero")]
     ZeroTimeout,
     /// The delay of [`repeat_after`](crate::CacheBuilder::repeat_after) is out of range.
-    #[error("repeat_after must be 100 ms to 60 s, got {delay:?}")]
+    #[error("repeat_after must be zero or 100 ms to 60 s, got {delay:?}")]
     RepeatAfter {
         /// The requested delay.
         delay: Duration,
@@ -490,7 +490,4 @@ pub enum CacheError {
         /// The unsupported setting and its remedy.
         reason: &'static str,
     },
-    /// [`announce_writes`](crate::CacheBuilder::announce_writes) is set without `repeat_after`.
-    #[error("announce_writes needs `repeat_after`; set it on this cache in every process")]
-    NeedsRepeat,
 }

@@ -286,6 +286,7 @@ impl Rules {
             ttl: policy.ttl,
             ttl_max: policy.growth.map(|(_, max)| max),
             jitter: policy.jitter,
+            is_local: policy.is_local,
         })
     }
 

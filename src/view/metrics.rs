@@ -220,6 +220,8 @@ metrics! {
     /// Keys and groups whose writes were dropped unfinished and are still being invalidated again,
     /// and invalidations that are held for a commit.
     writes_in_doubt: u64, Gauge "weft_writes_in_doubt";
+    /// Writes that continued although no peer had acknowledged their intent.
+    announcements_failed: u64, Counter "weft_announcements_failed_total";
     /// Records that are known to exist but have not been applied yet.
     records_missing: u64, Gauge "weft_records_missing";
     /// Member metadata messages or fragments that were dropped. Gossip resends them.

@@ -51,6 +51,10 @@ impl Unpacker {
                 keys.resize(start, None);
                 keys.extend(texts.into_iter().map(Some));
             }
+            // An intent keeps its place in the stream, but no watcher sees it.
+            if note.as_ref().is_some_and(Note::is_pending) {
+                return;
+            }
             let Note { soft, reason, priority, group, targets, region, via, regions, .. } =
                 note.unwrap_or_default();
             let (namespace, records) = (namespace.into(), start..hashes.len());

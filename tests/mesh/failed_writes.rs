@@ -102,7 +102,8 @@ async fn write_that_changed_nothing_keeps_every_copy() {
 }
 
 async fn write_cancelled_during_its_announcement_is_not_in_doubt() {
-    let (meshes, [writer, _]) = pair(|it| it.repeat_after(SECOND).announce_writes()).await;
+    let (meshes, [writer, _]) = pair(|it| it).await;
+    assert!(writer.invalidate_tag("staff").begin().now_or_never().is_none());
     assert!(writer.begin_write("ann").into_future().now_or_never().is_none());
     assert!(writer.begin_write_all(["ann"]).into_future().now_or_never().is_none());
     assert_eq!(meshes[0].metrics().writes_in_doubt, 0);
@@ -161,13 +162,13 @@ async fn uncommitted_value_stays_private_among_any_number_of_open_writes() {
 }
 
 #[tokio::test]
-async fn open_write_costs_other_requests_one_load() {
+async fn open_write_costs_other_requests_eight_loads() {
     let users = Mesh::standalone("shop").start().await.unwrap().cache::<u8>("users").unwrap();
     let write = users.begin_write("ann").await.unwrap();
     for _ in 0..100 {
         request(&users, Loading::ReadThrough).await.unwrap();
     }
-    assert_eq!(users.stats().loads, 2);
+    assert_eq!(users.stats().loads, 9);
     write.cancel();
     assert_eq!(users.get("ann"), None, "the transaction may have loaded it in another task");
 }
@@ -176,8 +177,8 @@ async fn open_write_costs_other_requests_one_load() {
 async fn uncommitted_value_is_not_stored_after_its_write_was_cancelled() {
     let users = Mesh::standalone("shop").start().await.unwrap().cache::<u8>("users").unwrap();
     let (write, cache) = (users.begin_write("ann").await.unwrap(), users.clone());
-    let loads = tokio::spawn(async move { [cache.reserve("ann"), cache.reserve("ann")] });
+    let loads = tokio::spawn(async move { [(); 10].map(|()| cache.reserve("ann")) });
     let loads = loads.await.unwrap();
     write.cancel();
-    assert_eq!(loads.map(|it| it.fill(UNCOMMITTED)), [false; 2]);
+    assert_eq!(loads.map(|it| it.fill(UNCOMMITTED)), [false; 10]);
 }

@@ -4,6 +4,7 @@ mod acks;
 mod api;
 mod delivery;
 mod failed_writes;
+mod guards;
 mod invalidation_options;
 mod keys;
 mod mistakes;

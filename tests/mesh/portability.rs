@@ -70,7 +70,7 @@ async fn standalone_mesh_repeats_by_its_clock() {
     let clock = Arc::clone(&seconds);
     let mesh = Mesh::standalone("shop").clock(move || Duration::from_secs(clock.load(SeqCst)));
     let mesh = mesh.start().await.unwrap();
-    let users = mesh.cache_builder::<u8>("users").repeat_after(5 * SECOND).announce_writes();
+    let users = mesh.cache_builder::<u8>("users").repeat_after(5 * SECOND);
     let users = users.build().unwrap();
     assert!(users.reserve("bob").fill(1));
     for start in [0, 10] {

@@ -11,16 +11,15 @@ use weft::{Answer, Cache, CacheBuilder, EntryOptions, LoadError, Mesh, PublishEr
 use crate::virtual_time::{crash, now, peer, simulated, sleep, start_cluster};
 
 simulated![
-    every_write_survives_a_killed_writer_with_announce_writes,
+    every_write_survives_a_killed_writer,
     every_awaited_write_waits_for_its_announcement,
-    every_write_covers_a_lagging_replica_with_repeat_after,
+    every_write_covers_a_lagging_replica,
     every_write_obeys_a_write_guard,
     every_write_waits_in_the_immediate_tier,
     every_way_to_store_obeys_the_limits_of_an_entry,
     every_load_obeys_load_timeout,
     every_load_is_fenced_by_a_repeat,
     cascade_is_announced_with_its_dependents,
-    announce_publishes_only_if_the_last_announcement_has_aged,
 ];
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -118,7 +117,7 @@ impl Loading {
 
 type Setting = fn(CacheBuilder<u8>) -> CacheBuilder<u8>;
 
-const ANNOUNCED: Setting = |it| it.repeat_after(2 * SECOND).announce_writes();
+const DEFAULTS: Setting = |it| it;
 
 /// Starts a writer and a reader in a mesh of their own, and waits out any first clear.
 pub(crate) async fn pair(setting: Setting) -> ([Mesh; 2], [Cache<u8>; 2]) {
@@ -135,13 +134,13 @@ async fn commit(reader: &Cache<u8>) {
     assert!(reader.reserve("ann").fill(1));
 }
 
-async fn every_write_survives_a_killed_writer_with_announce_writes() {
+async fn every_write_survives_a_killed_writer() {
     for way in Writing::ALL {
-        let (meshes, [writer, reader]) = pair(ANNOUNCED).await;
+        let (meshes, [writer, reader]) = pair(DEFAULTS).await;
         let change = async {
             commit(&reader).await;
             crash(&meshes[0]);
-            sleep(3 * SECOND).await;
+            sleep(10 * SECOND).await;
             assert_eq!(reader.get("ann"), None, "{way:?}");
             Err(())
         };
@@ -151,11 +150,12 @@ async fn every_write_survives_a_killed_writer_with_announce_writes() {
 
 async fn every_awaited_write_waits_for_its_announcement() {
     for way in Writing::ALL {
-        let (_meshes, [writer, reader]) = pair(ANNOUNCED).await;
+        let (_meshes, [writer, reader]) = pair(DEFAULTS).await;
         assert!(reader.reserve("ann").fill(1));
         let waits = !matches!(way, Writing::TryNow | Writing::GroupTryNow);
+        let began = now();
         let change = async {
-            assert_eq!(reader.get("ann").is_none(), waits, "{way:?}");
+            assert_eq!((now() > began, reader.get("ann")), (waits, Some(1)), "{way:?}");
             Ok(2)
         };
         assert_eq!(way.write(&writer, "ann", change).await, Ok(()));
@@ -164,33 +164,24 @@ async fn every_awaited_write_waits_for_its_announcement() {
 }
 
 async fn cascade_is_announced_with_its_dependents() {
-    let (meshes, [writer, reader]) = pair(ANNOUNCED).await;
+    let (meshes, [writer, reader]) = pair(DEFAULTS).await;
     let _write: Write<u8> = writer.begin_write("team").await.unwrap().cascade();
     sleep(SECOND / 10).await;
     assert!(reader.reserve("ann").fill_with_options(1, &EntryOptions::new().depends_on("team")));
     crash(&meshes[0]);
-    sleep(3 * SECOND).await;
+    sleep(10 * SECOND).await;
     assert_eq!(reader.get("ann"), None);
 }
 
-async fn announce_publishes_only_if_the_last_announcement_has_aged() {
-    let (_meshes, [writer, reader]) =
-        pair(|it| it.repeat_after(3 * SECOND).announce_writes()).await;
-    let write = writer.begin_write("ann").await.unwrap();
-    assert!(reader.reserve("ann").fill(1));
-    for expected in [Some(1), None] {
-        assert_eq!((write.announce().await, reader.get("ann")), (Ok(()), expected));
-        sleep(SECOND / 30).await;
-    }
-}
-
-async fn every_write_covers_a_lagging_replica_with_repeat_after() {
-    let (_meshes, [writer, reader]) = pair(|it| it.repeat_after(2 * SECOND)).await;
-    for way in Writing::ALL {
-        way.write(&writer, "ann", ready(Ok(2))).await.unwrap();
-        commit(&reader).await;
-        sleep(3 * SECOND).await;
-        assert_eq!(reader.get("ann"), None, "{way:?}");
+async fn every_write_covers_a_lagging_replica() {
+    for (setting, seconds) in [(DEFAULTS, 6), (|it| it.repeat_after(2 * SECOND), 3)] {
+        let (_meshes, [writer, reader]) = pair(setting).await;
+        for way in Writing::ALL {
+            way.write(&writer, "ann", ready(Ok(2))).await.unwrap();
+            commit(&reader).await;
+            sleep(seconds * SECOND).await;
+            assert_eq!(reader.get("ann"), None, "{way:?}");
+        }
     }
 }
 
@@ -262,9 +253,8 @@ async fn every_load_is_fenced_by_a_repeat() {
 #[tokio::test]
 async fn settings_that_cannot_work_together_are_refused() {
     let mesh = Mesh::standalone("shop").start().await.unwrap();
-    let cases: [(Setting, &str); 6] = [
-        (|it| it.announce_writes(), "needs `repeat_after`"),
-        (|it| ANNOUNCED(it).local(), "a local cache"),
+    let cases: [(Setting, &str); 5] = [
+        (|it| it.repeat_after(SECOND).local(), "a local cache"),
         (|it| it.max_staleness(SECOND).grace(SECOND), "max_staleness"),
         (|it| it.max_staleness(SECOND).stale_while_revalidate(true), "max_staleness"),
         (|it| it.tier(Tier::Async), "push"),
@@ -284,12 +274,14 @@ async fn blocking_write_waits_for_its_announcement() {
     for mesh in [&first, &second] {
         mesh.wait_for(|status| status.joined && status.members_alive == 2).await;
     }
-    let writer = first.cache_builder::<u8>("users").repeat_after(60 * SECOND).announce_writes();
-    let (writer, mut watch) = (writer.build().unwrap(), second.watch_batches());
-    writer.begin_write("ann").blocking().unwrap().cancel();
-    writer.begin_write_all(["bob"]).blocking().unwrap().cancel();
-    assert_eq!(first.metrics().acks.iter().map(|(_, count)| count).sum::<u64>(), 2);
-    assert!(watch.next().await.is_some());
+    let writer = first.cache::<u8>("users").unwrap();
+    // An intent that ends before the event loop has seen it is never published.
+    for _ in 0..20 {
+        writer.begin_write("ann").blocking().unwrap().cancel();
+        writer.begin_write_all(["bob"]).blocking().unwrap().cancel();
+    }
+    first.leave().await;
+    assert_eq!(first.metrics().records_issued, 2 * 40, "an intent and a resolution for each");
 }
 
 #[tokio::test]

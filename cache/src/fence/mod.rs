@@ -62,13 +62,17 @@ const TAG_BUCKETS: usize = if INTERLEAVED { 4 } else { 1 << 16 };
 /// The distance between consecutive fence numbers. The low bits of a ticket's number, and so of its
 /// entry's, are marks. They change the result of no comparison with a stamp, so hits need not mask
 /// them, and they take no space in an entry.
-pub(super) const SEQ_STEP: u64 = 8;
+pub(super) const SEQ_STEP: u64 = 32;
 /// Marks a value from another region.
 const OTHER_REGION: u64 = 1;
 /// Marks a value whose tags are unknown.
 const UNATTACHED: u64 = 2;
 /// Marks a value that is presumed to have no other tags, until the store finds otherwise.
 const BARE: u64 = 4;
+/// Marks a value from a load that had no way to attach tags.
+const PLAIN: u64 = 8;
+/// Marks a value that a write or a push supplied, and that so cannot have come from a lagging replica.
+const WRITTEN: u64 = 16;
 
 /// The fence's counter at the start of a load or write, used to detect later invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +106,24 @@ impl Ticket {
     pub(super) const fn bare(self) -> Self {
         Self { seq: self.seq | BARE, ..self }
     }
+
+    pub(super) const fn plain(self) -> Self {
+        Self { seq: self.seq | PLAIN, ..self }
+    }
+
+    pub(super) const fn written(self) -> Self {
+        Self { seq: self.seq | WRITTEN, ..self }
+    }
+}
+
+pub(super) const fn is_written(fence_seq: u64) -> bool {
+    fence_seq & WRITTEN != 0
+}
+
+/// Returns `true` if the entry with this fence number came from a load that could attach no tags.
+#[inline]
+pub(super) const fn is_plain(fence_seq: u64) -> bool {
+    fence_seq & PLAIN != 0
 }
 
 /// Returns `true` if the tags of the entry with this fence number are unknown.
@@ -300,13 +322,25 @@ impl Fence {
     /// Returns `false` if the pending set is filling up and the next sweep should not wait.
     pub(super) fn invalidate_tag(&self, tag: u32, reach: Reach) -> bool {
         let mut pending = self.pending();
-        let seq = self.advance();
-        self.latest_tag.store(seq.0, Release);
-        self.tags[tag as usize % TAG_BUCKETS].store(seq.0, Release);
+        let seq = self.stamp_tag(tag);
         self.unattached.stamp(reach.unattached, seq);
         self.bare.stamp(reach.bare, seq);
         let added = pending.add_tag(tag, seq.0);
         self.publish_bulk(pending, seq, added)
+    }
+
+    /// Rejects the loads in flight that return a tag, but keeps the entries that have it.
+    pub(super) fn refuse_tag(&self, tag: u32) {
+        let _pending = self.pending();
+        self.stamp_tag(tag);
+    }
+
+    /// The caller must hold the lock for bulk invalidations.
+    fn stamp_tag(&self, tag: u32) -> FenceSeq {
+        let seq = self.advance();
+        self.latest_tag.store(seq.0, Release);
+        self.tags[tag as usize % TAG_BUCKETS].store(seq.0, Release);
+        seq
     }
 
     /// Invalidates a key prefix. Matching entries are dead when this returns. The result is the

@@ -20,7 +20,9 @@ use super::hedging::{HEDGE_AFTER, pause};
 use super::lead::Lead;
 use super::observer::Observer;
 use super::share::{Arrival, Share};
-use super::{Brought, Flight, HedgeLimit, LoadError, LoadFailure, Loads, Stall, Terms, alone};
+use super::{
+    Brought, Flight, HedgeLimit, LoadError, LoadFailure, Loads, Privacy, Stall, Terms, alone,
+};
 
 /// How long new callers keep an overdue load running. It doubles for the next one, so that a hung
 /// load releases its connection and yet a load of any duration can finish.
@@ -49,6 +51,8 @@ pub struct Caller<'a, C, E, V: Send + Sync + 'static = <C as Loads>::Value> {
     abandoned: u32,
     /// Whether it has waited for a value that it could not use.
     was_refused: bool,
+    /// Whether its loader can attach tags.
+    can_attach: bool,
     overdue: Vec<Awaited<V, E>>,
     /// A load that was overdue before this caller could join it. Only its stored value is usable.
     elder: Option<Box<Awaited<V, E>>>,
@@ -94,7 +98,24 @@ where
     pub fn new(cache: &'a Arc<C>, hash: KeyHash, key: &'a [u8], timeout: Option<Duration>) -> Self {
         let arrival = Arrival::untimed(cache.store());
         let (abandoned, was_refused, overdue, elder) = Default::default();
-        Self { cache, hash, key, timeout, arrival, abandoned, was_refused, overdue, elder }
+        let can_attach = false;
+        Self {
+            cache,
+            hash,
+            key,
+            timeout,
+            arrival,
+            abandoned,
+            was_refused,
+            can_attach,
+            overdue,
+            elder,
+        }
+    }
+
+    /// Declares that the loader can attach tags, so the caller takes no value from one that cannot.
+    pub const fn set_can_attach(&mut self, can_attach: bool) {
+        self.can_attach = can_attach;
     }
 
     /// Waits until a load with the error type `O` ends or may be hedged, unless one can be joined.
@@ -305,7 +326,8 @@ where
         let overdue = current.as_deref_mut().filter(|flight| flight.is_overdue(store));
         let is_overdue = overdue.is_some_and(|it| timeout.is_some() || !self.postpone_hedge(it));
         let is_reliable = |terms: &Terms<V>| {
-            !(terms.is_private && self.was_refused)
+            (terms.privacy == Privacy::Shared || !self.was_refused)
+                && (terms.can_attach || !self.can_attach || !store.refuses_plain())
                 && (!terms.is_borrowed || abandoned < ABANDONED_MAX || abandoned <= terms.abandoned)
         };
         let (share, lead, candidate, elder, overdue_after, is_restart);
@@ -321,7 +343,8 @@ where
             drop(table);
         } else {
             let mut terms = Terms::new(timeout.unwrap_or_else(|| self.hedge_after()));
-            terms.is_private = cache.is_private(hash);
+            terms.privacy = cache.privacy(hash, key);
+            terms.can_attach = self.can_attach;
             (terms.is_borrowed, terms.abandoned) = (borrows, abandoned);
             let hedged = current.filter(|_| is_overdue && timeout.is_none());
             elder = hedged.and_then(|flight| hedge(flight, store.uptime(), &mut terms));
@@ -362,7 +385,10 @@ where
     }
 
     fn cached(&self) -> Option<V> {
-        self.cache.store().peek(self.hash, self.key, |entry| entry.value().clone())
+        let store = self.cache.store();
+        store.peek(self.hash, self.key, |entry| {
+            (!(self.can_attach && store.lacks_tags(&entry))).then(|| entry.value().clone())
+        })?
     }
 
     fn time_left(&self, joined: &Joined<V, E>) -> Duration {

@@ -16,7 +16,9 @@ use super::observer::Observers;
 use super::onset::Onset;
 use super::share::{Share, Start};
 use super::shared_future::{SharedFuture, WeakSharedFuture};
-use super::{Brought, Flight, FlightShard, LoadError, LoadResult, Loads, Output, Terms, Validity};
+use super::{
+    Brought, Flight, FlightShard, LoadError, LoadResult, Loads, Output, Privacy, Terms, Validity,
+};
 use crate::sync::MutexGuard;
 
 /// A load that callers can already join, and that still needs its loader.
@@ -33,7 +35,7 @@ struct Registration<C: Loads> {
     key: Arc<[u8]>,
     start: Start,
     onset: Option<Onset>,
-    is_private: bool,
+    privacy: Privacy,
     /// The age from which dropping the load counts as its failure. `None` once it has a result,
     /// and has left the table.
     overdue_after: Option<Duration>,
@@ -62,7 +64,7 @@ impl<C: Loads<Value = V>, V: Clone + Send + Sync + 'static> Lead<C, V> {
         let share =
             Share { start, is_new: true, load: SharedFuture::promised(), error: PhantomData };
         let (onset, overdue_after) = (terms.onset.clone(), Some(terms.overdue_after));
-        let (key, is_private) = (Arc::<[u8]>::from(key), terms.is_private);
+        let (key, privacy) = (Arc::<[u8]>::from(key), terms.privacy);
         let flight = Flight {
             hash,
             key: Arc::clone(&key),
@@ -78,8 +80,7 @@ impl<C: Loads<Value = V>, V: Clone + Send + Sync + 'static> Lead<C, V> {
         }
         drop(table);
         let cache = Arc::clone(cache);
-        let registration =
-            Registration { cache, hash, key, start, onset, is_private, overdue_after };
+        let registration = Registration { cache, hash, key, start, onset, privacy, overdue_after };
         (Self { registration, promise: Promise(Some(share.load.downgrade())) }, share)
     }
 
@@ -128,10 +129,12 @@ impl<C: Loads> Registration<C> {
             let (value, is_fenced) = (store.hold(value), C::is_fenced(&options));
             let request = C::requested_at(&options).map(|request| request.id);
             let as_of = request.or_else(|| self.onset.as_ref()?.id()).unwrap_or(id);
+            let is_private = cache.is_private((hash, key), &options, self.privacy);
             // Waiters get the value even if the store rejects it.
             let must_be_stored =
-                !self.is_private && cache.fill(ticket, hash, key, value.value(), options);
-            Ok((value, must_be_stored, is_fenced, as_of))
+                !is_private && cache.fill(ticket, hash, key, value.value(), options);
+            let validity = Validity { is_overtaken: must_be_stored, is_fenced, is_private, as_of };
+            Ok(Output { value, validity })
         });
         let result = poll_fn(|task| id.poll(load.as_mut(), task)).await;
         let result = result.unwrap_or(Err(LoadError::Panicked));
@@ -144,10 +147,10 @@ impl<C: Loads> Registration<C> {
         // No caller can join after this. Callers that joined after one of the value's tags was
         // invalidated must not use the value.
         self.deregister();
-        let (value, must_be_stored, is_fenced, as_of) = result?;
-        let is_overtaken = must_be_stored && !store.holds(hash, key, ticket);
-        let validity = Validity { is_overtaken, is_fenced, is_private: self.is_private, as_of };
-        Ok(Output { value, validity })
+        let mut output = result?;
+        output.validity.is_overtaken =
+            output.validity.is_overtaken && !store.holds(hash, key, ticket);
+        Ok(output)
     }
 
     /// Removes the load from the table, unless a newer one has replaced it.

@@ -110,6 +110,18 @@ pub enum HedgeLimit {
     Budget,
 }
 
+/// Whether a load may have read uncommitted data, which must be neither stored nor shared.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Privacy {
+    /// Its value is for every caller.
+    Shared,
+    /// That depends on the tags that it returns.
+    IfTagged,
+    /// Its value is only for its own caller.
+    Private,
+}
+
 /// The reason a load produced no value.
 #[derive(Debug)]
 pub enum LoadFailure<E> {
@@ -149,8 +161,9 @@ struct Terms<V: Send + Sync + 'static> {
     handover: Option<Handover>,
     /// Whether the load ends if its caller is cancelled.
     is_borrowed: bool,
-    /// Whether its value is only for its own caller. See [`Loads::is_private`].
-    is_private: bool,
+    privacy: Privacy,
+    /// Whether its loader can attach tags.
+    can_attach: bool,
     /// The number of overdue loads of the key that it follows.
     hedges: u32,
     /// The number of loads that were abandoned while its caller waited for them.
@@ -165,7 +178,8 @@ impl<V: Send + Sync + 'static> Terms<V> {
             elder: None,
             handover: None,
             is_borrowed: false,
-            is_private: false,
+            privacy: Privacy::Shared,
+            can_attach: true,
             hedges: 0,
             abandoned: 0,
             onset: None,
@@ -266,10 +280,16 @@ pub trait Loads: Send + Sync + 'static {
         None
     }
 
-    /// Called as a [`Caller`] starts a load. Returns `true` if its value must be neither stored nor
-    /// shared. Others still wait for it, which spares a source that stalls or fails.
+    /// Called as a [`Caller`] starts a load. Others still wait for a private one, which spares a
+    /// source that stalls or fails.
     #[doc(hidden)]
-    fn is_private(&self, _hash: KeyHash) -> bool {
+    fn privacy(&self, _hash: KeyHash, _key: &[u8]) -> Privacy {
+        Privacy::Shared
+    }
+
+    /// Called as a load returns. Returns `true` if its value must be neither stored nor shared.
+    #[doc(hidden)]
+    fn is_private(&self, _: (KeyHash, &[u8]), _options: &Self::Options, _: Privacy) -> bool {
         false
     }
 

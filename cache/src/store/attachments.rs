@@ -1,20 +1,22 @@
 //! Values that are stored without their attachments: tags, dependencies and leases.
 //!
 //! A write that names none cannot know what a load of its value would attach. Its entry is
-//! therefore *unattached*, and any tag invalidation, cascade or end of a lease removes it. The
-//! exception is a store in which only writes have attached anything: there, a write without tags
-//! is taken to mean it.
+//! therefore *unattached*, and any tag invalidation, cascade or end of a lease removes it. In a local
+//! store, which may be the only copy, a write without tags is taken to mean it.
 //!
 //! A load that names none is *bare*, unless its loader could have and the store's loaders do. Most
 //! such values have no attachments, so they are removed like unattached ones only once the store
 //! has seen a key lose its attachments. Until then, it [reports](Store::take_unreached) them.
+//!
+//! A load that could not have named any is also *plain*. A caller that can name them loads it again.
 
 use weft_proto::id::KeyHash;
 
 use super::Store;
-use crate::entry::UNATTACHED_TAG;
+use crate::entry::{Entry, UNATTACHED_TAG};
 use crate::fence::{Reach, Ticket, Unattached};
 use crate::sync::atomic::Ordering::Relaxed;
+use crate::sync::pin;
 
 /// The ways in which a store has used attachments. Each is a bit that stays set.
 ///
@@ -24,26 +26,20 @@ use crate::sync::atomic::Ordering::Relaxed;
 pub enum Usage {
     /// An entry has had tags.
     Tags = 1,
-    /// A write has named attachments.
-    WritesAttach = 2,
-    /// Attachments can come from a load, or a write had no way to name them.
-    WritesOmit = 4,
     /// An entry has been unattached.
-    Unattached = 8,
-    /// An invalidation has left the unattached entries alone.
-    Spared = 16,
+    Unattached = 2,
     /// A load has named attachments.
-    LoadsAttach = 32,
+    LoadsAttach = 4,
     /// A load has named none, although it could have.
-    LoadsOmit = 64,
+    LoadsOmit = 8,
     /// A load has had no way to name any.
-    LoadsCannotAttach = 128,
+    LoadsCannotAttach = 16,
     /// A key that had attachments has been stored without naming them.
-    Stripped = 256,
+    Stripped = 32,
     /// A tag has been invalidated or a lease has ended. The caller notes cascades.
-    Invalidated = 512,
+    Invalidated = 64,
     /// [`Store::take_unreached`] has returned `true`.
-    Reported = 1_024,
+    Reported = 128,
 }
 
 impl Usage {
@@ -63,10 +59,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     #[inline]
     pub fn note_usage(&self, usage: Usage) {
         if !self.has_usage(usage) {
-            let before = self.usage.fetch_or(usage as u32, Relaxed);
-            if matches!(usage, Usage::WritesOmit) && Usage::Spared.is_in(before) {
-                self.remove_unattached();
-            }
+            self.usage.fetch_or(usage as u32, Relaxed);
         }
     }
 
@@ -93,35 +86,47 @@ impl<V: Send + Sync + 'static> Store<V> {
         if kept.is_empty() && self.attached_keys.contains(hash) {
             self.note_usage(Usage::Stripped);
         }
-        ticket.bare()
+        if could_attach { ticket.bare() } else { ticket.bare().plain() }
     }
 
-    /// Returns the ticket for written values that name no attachments, and keep the tags `kept`.
+    /// Returns `true` if a caller that can attach tags must not use a plain value.
+    ///
+    /// It may if such callers have only ever omitted them, and no tag has been invalidated. A warm-up
+    /// then serves a loader that merely sets times to live.
+    pub fn refuses_plain(&self) -> bool {
+        let bits = self.usage.load(Relaxed);
+        let has = |usage: Usage| usage.is_in(bits);
+        !has(Usage::LoadsOmit) || has(Usage::LoadsAttach) || has(Usage::Invalidated)
+    }
+
+    /// Returns `true` if a caller that can attach tags must load the entry again.
     #[inline]
-    pub fn ticket_for_write(
-        &self,
-        ticket: Ticket,
-        mut hashes: impl Iterator<Item = KeyHash>,
-        kept: &[u32],
-    ) -> Ticket {
-        self.note_usage(Usage::Unattached);
-        if kept.is_empty()
-            && spares(self.usage.load(Relaxed))
-            && hashes.any(|it| self.attached_keys.contains(it))
-        {
-            self.note_usage(Usage::Stripped);
-            return ticket.unattached().bare();
+    pub fn lacks_tags(&self, entry: &Entry<'_, V>) -> bool {
+        entry.is_plain() && self.refuses_plain()
+    }
+
+    /// Counts a lookup as a miss, although it found an entry.
+    #[cold]
+    pub fn count_miss(&self) {
+        self.counters.record_miss(&pin());
+    }
+
+    /// Returns the ticket for written values, which may or may not state their attachments.
+    #[inline]
+    pub fn ticket_for_write(&self, ticket: Ticket, states_tags: bool) -> Ticket {
+        if states_tags || self.settings.has_versions {
+            return ticket.written();
         }
-        ticket.unattached()
+        self.note_usage(Usage::Unattached);
+        ticket.unattached().written()
     }
 
     /// Returns `true`, once, if the store uses attachments that some of its values may lack.
     pub fn take_unreached(&self) -> bool {
         let bits = self.usage.load(Relaxed);
         let has = |usage: Usage| usage.is_in(bits);
-        let may_lack = has(Usage::LoadsCannotAttach)
-            || has(Usage::LoadsOmit) && !has(Usage::LoadsAttach)
-            || has(Usage::Unattached) && spares(bits);
+        let may_lack =
+            has(Usage::LoadsCannotAttach) || has(Usage::LoadsOmit) && !has(Usage::LoadsAttach);
         may_lack
             && (has(Usage::Invalidated) || has(Usage::LoadsCannotAttach) && has(Usage::Tags))
             && !Usage::Reported.is_in(self.usage.fetch_or(Usage::Reported as u32, Relaxed))
@@ -176,16 +181,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns the part of `covered` that an invalidation removes in this store.
     pub(super) fn reach(&self, covered: Unattached) -> Reach {
-        let is_spared = spares(self.usage.load(Relaxed))
-            && spares(self.usage.fetch_or(Usage::Spared as u32, Relaxed));
-        Reach {
-            unattached: if is_spared { Unattached::None } else { covered },
-            bare: if self.has_usage(Usage::Stripped) { covered } else { Unattached::None },
-        }
+        let bare = if self.has_usage(Usage::Stripped) { covered } else { Unattached::None };
+        Reach { unattached: covered, bare }
     }
-}
-
-/// Returns `true` if a store with these usages takes a write without tags to mean it.
-const fn spares(bits: u32) -> bool {
-    Usage::WritesAttach.is_in(bits) && !Usage::WritesOmit.is_in(bits)
 }

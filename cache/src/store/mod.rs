@@ -200,6 +200,38 @@ impl<V: Send + Sync + 'static> Store<V> {
         });
     }
 
+    /// Like [`remove`](Self::remove), unless the hash has a valid value from a write or a push.
+    pub fn remove_unless_written(&self, hash: KeyHash) {
+        if !self.is_here() {
+            return self.remove(hash);
+        }
+        self.with_shard_of(hash, |shard, context| {
+            let mut is_written = false;
+            shard.for_each(context, hash.0, |node| {
+                is_written |= fence::is_written(node.fence_seq()) && !self.is_dead(node);
+            });
+            if !is_written {
+                self.fence.stamp(hash, self.fence.advance());
+                shard.remove(context, hash.0);
+            }
+        });
+    }
+
+    /// Rejects the loads of this hash that are in flight, but keeps its entry.
+    pub fn refuse_loads(&self, hash: KeyHash) {
+        if self.is_here() {
+            let seq = self.fence.advance();
+            self.with_shard_of(hash, |_, _| self.fence.stamp(hash, seq));
+        }
+    }
+
+    /// Rejects the loads in flight that return this tag, but keeps the entries that have it.
+    pub fn refuse_loads_with_tag(&self, tag: u32) {
+        if self.is_here() {
+            self.fence.refuse_tag(tag);
+        }
+    }
+
     /// Invalidates all entries in constant time.
     pub fn clear(&self) {
         self.flush(&ShardSet::ALL);
@@ -555,6 +587,12 @@ impl<V: Send + Sync + 'static> Store<V> {
             self.policies.idle(policy.number) != 0 || self.adaptive_for(policy.number).is_some();
         if has_ttl || is_leased || has_rule {
             self.expiry_from_now(hash, ticket, (own_ttl, is_leased), policy)
+        } else if let Some(default) = self.settings.default_ttl.filter(|_| !policy.is_local) {
+            let jitter = policy.jitter.unwrap_or(default.jitter);
+            let lifetime = jittered(default.nanos, jitter, hash, ticket);
+            // The coarse clock is cheaper, and precise enough for minutes.
+            let expires = Tick::at(self.now_nanos().saturating_add(lifetime)).min(Tick::DISTANT);
+            (expires, expires)
         } else {
             (Tick::NEVER, Tick::NEVER)
         }
@@ -577,15 +615,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         let after = |nanos: u64| Tick::at(now.saturating_add(nanos)).min(Tick::DISTANT);
         let jitter = policy.jitter.unwrap_or(self.settings.jitter);
         let jittered_expiry = |ttl: Duration| {
-            // Any well-mixed value will do. An `f32` represents 24 bits exactly.
-            let mixed =
-                (hash.0 ^ (ticket.seq / SEQ_STEP)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
-            let fraction = jitter * (mixed as f32 / (1_u32 << 24) as f32);
             let ttl_nanos = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
-            // The cast loses less than a nanosecond. The reduction exceeds the TTL only by
-            // rounding.
-            let reduction = (ttl_nanos as f64 * f64::from(fraction)) as u64;
-            after(ttl_nanos.saturating_sub(reduction))
+            after(jittered(ttl_nanos, jitter, hash, ticket))
         };
         let initial = ttl.map_or(Tick::NEVER, jittered_expiry);
         if let Some(adaptive) = adaptive {
@@ -744,6 +775,17 @@ impl<V: Send + Sync + 'static> Store<V> {
             self.with_shard(index, |shard, context| shard.check_invariants(context));
         }
     }
+}
+
+/// Shortens a time to live by a pseudo-random fraction of at most `jitter`.
+#[inline]
+fn jittered(ttl_nanos: u64, jitter: f32, hash: KeyHash, ticket: Ticket) -> u64 {
+    // Any well-mixed value will do. An `f32` represents 24 bits exactly.
+    let mixed = (hash.0 ^ (ticket.seq / SEQ_STEP)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
+    let fraction = jitter * (mixed as f32 / (1_u32 << 24) as f32);
+    // The cast loses less than a nanosecond. The reduction exceeds the TTL only by rounding.
+    let reduction = (ttl_nanos as f64 * f64::from(fraction)) as u64;
+    ttl_nanos.saturating_sub(reduction)
 }
 
 /// Locks a shard, ignoring poisoning. No application code runs under the lock, so its panics cannot

@@ -68,7 +68,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             // The new value does not inherit a placeholder expiry, because it may be local.
             let inherit = |tick| if tick == Tick::DISTANT { Tick::NEVER } else { tick };
             let replacement = older.map(|node| Replacement {
-                ticket: Ticket { seq: seq.0, started_at: 0 }.unattached(),
+                ticket: Ticket { seq: seq.0, started_at: 0 }.unattached().written(),
                 filled_at: node.filled_at(),
                 expires: inherit(node.expires()),
                 expires_max: inherit(node.expires_max()),

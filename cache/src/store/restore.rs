@@ -10,7 +10,7 @@ use weft_proto::id::KeyHash;
 
 use super::Store;
 use super::ownership::Incoming;
-use crate::entry::EntryMeta;
+use crate::entry::{EntryMeta, PLAIN_TAG};
 use crate::error::NotStored;
 use crate::fence::Ticket;
 use crate::sync::pin;
@@ -44,7 +44,11 @@ impl<V: Send + Sync + 'static> Store<V> {
         drop(guard);
         let weight = self.validate(key, &mut incoming, meta)?;
         let ticket = self.ticket_for_copy(Ticket { seq: 0, started_at: 0 }, meta.tags);
-        let ticket = if meta.tags.is_empty() { ticket.bare() } else { ticket };
+        let (ticket, meta) = match meta.tags.split_last() {
+            Some((&PLAIN_TAG, tags)) => (ticket.plain().bare(), EntryMeta { tags, ..meta }),
+            Some(_) => (ticket, meta),
+            None => (ticket.bare(), meta),
+        };
         let has_changed = || {
             self.fence.changed_keys.as_ref().and_then(|changed_keys| changed_keys.contains(hash))
         };

@@ -166,7 +166,8 @@ impl Node {
     }
 
     /// Returns `true` if `origin` is the current generation of a live member.
-    pub(super) fn is_live_origin(&self, origin: Origin) -> bool {
+    #[must_use]
+    pub fn is_live_origin(&self, origin: Origin) -> bool {
         self.membership.member(origin.peer).is_some_and(|identity| identity.origin() == origin)
             && self.spread.addr_of(origin.peer).is_some()
     }

@@ -280,6 +280,17 @@ impl Node {
         self.add_to_batch(now, slice::from_ref(record));
     }
 
+    /// Like [`publish_more`](Self::publish_more), for a group.
+    pub fn publish_more_group(&mut self, now: Now, records: &[Record<'_>]) {
+        self.add_to_batch(now, records);
+    }
+
+    /// Returns the sequence number of the latest published record, even if its batch is still open.
+    #[must_use]
+    pub fn last_published(&self) -> Seq {
+        Seq(self.streams.next_own().0 + u64::from(self.spread.gathered()) - 1)
+    }
+
     /// Like [`publish_more`](Self::publish_more), for records that must share a batch. Unlike a
     /// group, they carry no note.
     ///

@@ -357,6 +357,11 @@ impl Spread {
         !self.builder.is_empty()
     }
 
+    /// Returns the number of records in the current batch.
+    pub(crate) const fn gathered(&self) -> u32 {
+        self.builder.len()
+    }
+
     /// Closes the current batch, numbering its records from `first`.
     pub(crate) fn close_batch(
         &mut self,

@@ -5,6 +5,7 @@
 
 pub mod batch;
 pub mod bytes;
+pub mod intent;
 pub mod lease;
 pub mod note;
 pub mod packet;

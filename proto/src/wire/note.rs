@@ -11,6 +11,7 @@ use crate::error::DropReason;
 use crate::id::{Label, PeerId};
 use crate::limits::{REASON_BYTES_MAX, TARGETS_MAX};
 use crate::wire::bytes::{Reader, Write};
+use crate::wire::intent::{IntentNote, PART_OPEN, PART_RESOLUTION, PART_ROUND};
 
 /// An annotation: optional metadata for a run of records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,6 +37,8 @@ pub struct Note {
     /// The other regions that gateways forward the records to, at most [`TARGETS_MAX`]. `None`
     /// means all regions. Value records may not even pass through a region that is not listed.
     pub regions: Option<Arc<[Label]>>,
+    /// Set if the records open, resolve or take over write intents.
+    pub intent: Option<IntentNote>,
 }
 
 /// A W3C Trace Context span.
@@ -131,6 +134,13 @@ const SPACE: u8 = b' ';
 const PART_GROUP: u8 = 6;
 
 impl Note {
+    /// Returns `true` if the records invalidate nothing, because they open or resolve intents.
+    #[inline]
+    #[must_use]
+    pub const fn is_pending(&self) -> bool {
+        matches!(self.intent, Some(IntentNote::Open | IntentNote::Resolution(_)))
+    }
+
     /// Returns an upper bound on the note's encoded size, including the batch's offset of the
     /// notes.
     pub(crate) fn wire_bytes_max(&self) -> usize {
@@ -145,7 +155,8 @@ impl Note {
         let regions = self.regions.iter().chain(&self.via).flat_map(|regions| regions.iter());
         let regions: usize = regions.map(|region| region.as_str().len() + 1).sum();
         let fixed = PARTS * PART_HEADER_BYTES + Trace::BYTES + size_of::<u32>();
-        fixed + reason + targets + region + regions
+        let intent = self.intent.as_ref().map_or(0, |note| PART_HEADER_BYTES + note.part_bytes());
+        fixed + reason + targets + region + regions + intent
     }
 }
 
@@ -200,6 +211,9 @@ pub(crate) fn put_note((run, has_values): (usize, bool), note: &Note, out: &mut 
     if let Some(via) = &note.via {
         put(PART_VIA, &join_names(via));
     }
+    if let Some((kind, bytes)) = note.intent.as_ref().map(IntentNote::to_part) {
+        put(kind, &bytes);
+    }
 }
 
 fn join_names(labels: &[Label]) -> Vec<u8> {
@@ -235,6 +249,7 @@ enum PartValue<'a> {
     Region(&'a str),
     Regions(&'a str),
     Via(&'a str),
+    Intent(IntentNote),
     /// A kind of part that was added in a later version.
     Unknown,
 }
@@ -277,6 +292,9 @@ fn read_part<'a>(reader: &mut Reader<'a>) -> Result<Part<'a>, DropReason> {
             PartValue::Via(text.ok_or(DropReason::BadBatch)?)
         }
         PART_TRACE => PartValue::Trace(Trace::read(bytes).ok_or(DropReason::BadBatch)?),
+        PART_OPEN | PART_RESOLUTION | PART_ROUND => {
+            PartValue::Intent(IntentNote::read(kind, bytes).ok_or(DropReason::BadBatch)?)
+        }
         _ => PartValue::Unknown,
     };
     Ok(Part { run: run.into(), value })
@@ -365,6 +383,7 @@ impl NoteCursor<'_> {
                     let via = via.split(' ').filter_map(|name| Label::new(name).ok());
                     note.via = Some(via.collect());
                 }
+                PartValue::Intent(intent) => note.intent = Some(intent),
                 PartValue::Unknown => {}
             }
         }
@@ -374,6 +393,8 @@ impl NoteCursor<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::{Boot, Origin, Seq};
+    use crate::wire::intent::{Resolution, Round};
 
     fn parts(parts: &[(u8, u16, &[u8])]) -> Notes {
         let mut out = Vec::new();
@@ -415,6 +436,28 @@ mod tests {
     }
 
     #[test]
+    fn w36_intent_notes_have_their_documented_bytes() {
+        let numbers = |all: &[u64]| Vec::from_iter(all.iter().flat_map(|it| it.to_le_bytes()));
+        let resolution = Resolution { oldest_open: Seq(3), ranges: vec![Seq(5)..=Seq(8)] };
+        let writer = Origin { peer: PeerId(1), boot: Boot(2) };
+        let round = Round { writer, intent: Seq(3), index: 6 };
+        for (intent, kind, bytes) in [
+            (IntentNote::Open, 13, Vec::new()),
+            (IntentNote::Resolution(resolution.into()), 14, numbers(&[3, 5, 8])),
+            (IntentNote::Round(round.into()), 15, [numbers(&[1, 2, 3]), vec![6]].concat()),
+        ] {
+            assert_eq!(intent.part_bytes(), bytes.len());
+            let note = Note { intent: Some(intent), ..Note::default() };
+            let mut encoded = Vec::new();
+            put_note((0, false), &note, &mut encoded);
+            let expected = parts(&[(kind, 0, &bytes)]);
+            assert_eq!(encoded, expected.bytes());
+            assert_eq!(note.is_pending(), kind != 15);
+            assert_eq!(expected.iter().note_for(0), Some(note));
+        }
+    }
+
+    #[test]
     fn w11_invalid_notes_are_rejected() {
         let long = [b'a'; REASON_BYTES_MAX + 1];
         for (bad, case) in [
@@ -432,6 +475,11 @@ mod tests {
             (parts(&[(10, 0, b"a  b")]), "empty region name"),
             (parts(&[(11, 0, b"")]), "empty transit region list"),
             (parts(&[(10, 0, "a ".repeat(TARGETS_MAX).as_bytes())]), "too many regions"),
+            (parts(&[(13, 0, b"x")]), "intent with content"),
+            (parts(&[(14, 0, &[0; 16])]), "half of a resolved range"),
+            (parts(&[(14, 0, &[[1; 8], [2; 8], [1; 8]].concat())]), "reversed resolved range"),
+            (parts(&[(14, 0, &[1; 8 + 16 * 33])]), "too many resolved ranges"),
+            (parts(&[(15, 0, &[0; 24])]), "truncated round"),
             (parts(&[(2, 1, b"")]), "run index out of range"),
             (parts(&[(2, 1, b""), (2, 0, b"")]), "not in order"),
             (Notes::new([1, 0, 0, 9, 0].as_slice().into()), "truncated part"),

@@ -41,29 +41,10 @@ impl Request<'_> {
         result.map(|()| self.release()).map_err(|error| self.fail(error))
     }
 
-    /// Makes the request guard a commit. If it is invalid, finishing or dropping it reports that.
-    pub(super) fn hold(&mut self) {
-        let Target { publisher, registry, .. } = self.target;
-        let published =
-            self.records(true).into_iter().flatten().filter(|(_, is_shared)| *is_shared);
-        let held = registry.hold(published.map(|(record, _)| record).collect(), publisher);
-        self.release();
-        self.held = Some(held);
-    }
-
-    #[inline]
-    pub(super) fn release(&mut self) {
-        if let Some(held) = self.held.take() {
-            self.target.registry.release(held);
-        }
-    }
-
     #[cold]
     fn complete(&mut self) {
-        if self.held.is_some() {
-            for (record, is_published) in self.records(false).into_iter().flatten() {
-                self.target.registry.doubt(record, is_published.then_some(self.target.publisher));
-            }
+        if !self.doubt_commit() {
+            return;
         }
         let Err(error) = self.publish_without_waiting() else { return };
         if error == PublishError::Closed {

@@ -1,9 +1,10 @@
 //! The [`Invalidate`] builder: invalidation of keys, tags, prefixes, patterns and namespaces.
 //!
-//! This file holds the public API. `request` applies and publishes an invalidation, and `dropped`
-//! completes one that the application dropped unfinished.
+//! This file holds the public API. `request` applies and publishes an invalidation, `guard` holds
+//! one during a commit, and `dropped` completes one that the application dropped unfinished.
 
 mod dropped;
+mod guard;
 mod request;
 
 use std::fmt;
@@ -11,6 +12,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::sync::oneshot;
 use weft_proto::id::{Label, PeerName};
 use weft_proto::wire::note::Priority;
@@ -19,8 +21,10 @@ use weft_proto::wire::record::RecordKind;
 pub(crate) use self::request::{NamespaceOrCache, Target};
 use self::request::{Request, Selector, Text};
 use super::acks::Acked;
+use super::announce::{SilentPeers, acknowledged};
 use super::refusal::Refusal;
 use crate::publish::{Call, CapacityWait, Portion, Publishing};
+use crate::runtime::current_task;
 use crate::types::{ConsistencyToken, PublishError};
 
 /// A builder that invalidates cached values on this peer and on every other peer.
@@ -58,7 +62,7 @@ use crate::types::{ConsistencyToken, PublishError};
 /// [`Write`](crate::Write) does. This covers `let _ = cache.invalidate(key);` and a future that is
 /// cancelled while it waits. Errors are then logged, because they cannot be returned. Use
 /// [`cancel_on_drop`](Self::cancel_on_drop) to opt out, or
-/// [`repeat_on_drop`](Self::repeat_on_drop) to hold it during a commit that may be cancelled.
+/// [`begin`](Self::begin) to hold it during a commit that may be cancelled.
 ///
 /// If the publish queue is full, the drop uses a reserve of up to 1,024 records, at normal
 /// priority. If the reserve is full too, or 32 MiB of keys are queued, it invalidates the whole
@@ -203,8 +207,9 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     ///
     /// Dependencies are not transitive. No peer knows which keys a tag, prefix or pattern covers,
     /// so those fail with [`PublishError::Cascade`].
-    pub const fn cascade(mut self) -> Self {
+    pub fn cascade(mut self) -> Self {
         self.request.options.cascade = true;
+        self.request.widen_guard();
         self
     }
 
@@ -241,36 +246,72 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
         self
     }
 
-    /// Makes the invalidation a guard for a commit: if it is dropped unfinished, it is published
-    /// again over 36 seconds, like a [dropped write](crate::Write#dropping).
+    /// Makes the invalidation a guard for a commit, which protects it as a [`Write`](crate::Write)
+    /// would. Await the guard after the commit.
     ///
-    /// Use this where there is no [`Write`](crate::Write): for a tag, prefix, pattern or namespace,
-    /// or in a process without the cache. Call it after the other options and before the commit.
-    /// After a rollback, call [`cancel_on_drop`](Self::cancel_on_drop). If the peer leaves or the
-    /// process exits while the guard is held, it is published once.
+    /// Use this where there is no write: for a tag, prefix, pattern or namespace, or in a process
+    /// without the cache. Call it after the other options and before the commit. After a rollback,
+    /// call [`cancel_on_drop`](Self::cancel_on_drop).
     ///
-    /// A guard that fails for lack of queue capacity or of peers returns the error, and then counts
-    /// as dropped. Use [`check`](Self::check) to find invalid arguments before the commit.
+    /// - Other peers publish the invalidation if this process dies. Like
+    ///   [`begin_write`](crate::Cache::begin_write), this call waits up to a second until one of them
+    ///   has the intent.
+    /// - If the guard is dropped unfinished, it is published again over 36 seconds, like a
+    ///   [dropped write](crate::Write#dropping).
+    /// - [Loads](crate::Write#loads-during-a-write) of its keys, or that return its tag, do not
+    ///   outlive it.
+    ///
+    /// A guard that fails for lack of queue capacity returns the error, and then counts as dropped.
+    /// Use [`check`](Self::check) to find invalid arguments before the commit.
     ///
     /// ```
     /// # async fn commit() -> std::io::Result<()> { Ok(()) }
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let users = weft::Mesh::standalone("shop").start().await?.cache::<String>("users")?;
-    /// let staff = users.invalidate_tag("staff").repeat_on_drop();
+    /// let staff = users.invalidate_tag("staff").begin().await;
     /// commit().await?;
     /// staff.await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "guard")]
+    pub async fn begin(self) -> Self {
+        let mut guard = self.repeat_on_drop();
+        // The source cannot change before the caller has the guard.
+        guard.request.set_committing(false);
+        guard.intent_acknowledged().await;
+        guard.request.set_committing(true);
+        guard
+    }
+
+    /// Like [`begin`](Self::begin), but does not wait until another peer has the intent.
     pub fn repeat_on_drop(mut self) -> Self {
-        self.request.hold();
+        self.request.hold(Some(current_task()));
         self
+    }
+
+    /// Like [`repeat_on_drop`](Self::repeat_on_drop), for a caller whose tasks share threads, and that
+    /// keeps the loads of its own transaction out of the cache.
+    #[doc(hidden)]
+    pub fn guard_without_task(mut self) -> Self {
+        self.request.hold(None);
+        self
+    }
+
+    /// Starts the wait of [`begin`](Self::begin) for this guard, and for all that began before it.
+    /// The future returns `false` if the write would continue without an acknowledgement.
+    #[doc(hidden)]
+    pub fn intent_acknowledged(&self) -> impl Future<Output = bool> + Send + Sync + use<K> {
+        let registry = self.request.target.registry;
+        let intent = self.request.held.as_ref().and_then(|guard| guard.intent.as_ref());
+        let wait = intent.map(|intent| acknowledged(registry, Some(intent), SilentPeers::Skip));
+        async move { OptionFuture::from(wait).await.is_none_or(|result| result.is_ok()) }
     }
 
     /// Waits until `peers` other peers have applied the invalidation.
     ///
-    /// [`Acked`] sets the required zones and the timeout. If too few peers are live, the call fails
-    /// before it invalidates anything. If peers or zones are named, only those count.
+    /// [`Acked`] sets the required zones and the timeout. If too few peers are live, the call
+    /// invalidates and then fails at once. If peers or zones are named, only those count.
     pub fn acked(self, peers: usize) -> Acked<'a>
     where
         K: Send + 'a,

@@ -16,9 +16,10 @@ use weft_proto::limits::TARGETS_MAX;
 use weft_proto::wire::note::{Note, Priority, Targets};
 use weft_proto::wire::record::RecordKind;
 
+use super::guard::Guard;
 use crate::ops::refusal::Refusal;
 use crate::publish::{Outgoing, Portion, Publisher, RUN_KEYS_MAX, Slots};
-use crate::registry::{AnyCache, ChangeGuard, Held, Invalidation, NamespaceRef, Record, Registry};
+use crate::registry::{AnyCache, ChangeGuard, Invalidation, NamespaceRef, Record, Registry};
 use crate::reserved::OPEN_WRITE_REASON;
 use crate::trace::{self, Span};
 use crate::types::{PublishError, check_key, check_reason, check_tag};
@@ -38,7 +39,7 @@ pub(super) struct Request<'a> {
     /// Cleared once the caller has the result, or has opted out.
     pub(super) publishes_on_drop: bool,
     /// Set while the invalidation guards a commit: until it succeeds or is cancelled.
-    pub(super) held: Option<Held>,
+    pub(super) held: Option<Box<Guard>>,
     pub(super) refusal: Option<Refusal>,
     /// The publish span, from the first attempt on.
     pub(super) span: Option<Span>,
@@ -356,6 +357,18 @@ impl Target<'_> {
         match self.namespace {
             NamespaceOrCache::Cache(_, namespace) => namespace.name.as_str(),
             NamespaceOrCache::Name(name) => name,
+        }
+    }
+
+    /// Returns this process's cache of the namespace, if it has one.
+    pub(super) fn cache(&self) -> Option<Arc<dyn AnyCache>> {
+        match self.namespace {
+            // In a fork, the registry's lock may be held forever.
+            _ if !self.registry.mailbox().is_here() => None,
+            NamespaceOrCache::Cache(_, namespace) => {
+                self.registry.any_cache(namespace.name.as_str())
+            }
+            NamespaceOrCache::Name(name) => self.registry.cache_named(name),
         }
     }
 

@@ -69,6 +69,8 @@ const WAKE_DIVISOR: usize = 16;
 /// future, a hung transaction) leave capacity for other calls.
 const WRITES_DIVISOR: usize = 2;
 
+/// The allocator's overhead per allocation.
+pub(crate) const ALLOCATION_BYTES: usize = 32;
 /// How long a leaving peer waits for in-flight writes. With the two seconds that the protocol then
 /// needs, leaving stays within its limit of three seconds.
 pub(crate) const WRITE_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -136,6 +138,15 @@ impl Outgoing {
     fn text_bytes(&self) -> usize {
         let others = self.others.iter().filter_map(|(_, text)| text.as_ref());
         self.text.iter().chain(others).map(|text| text.len()).sum()
+    }
+
+    /// Returns an upper estimate of the memory that the record owns.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        let others = self.others.iter().filter_map(|(_, text)| text.as_ref());
+        let texts = self.text.iter().chain(others).map(|text| text.len() + ALLOCATION_BYTES);
+        // A note may own a reason.
+        let note = self.note.as_ref().map_or(0, |_| 3 * size_of::<Note>());
+        texts.sum::<usize>() + size_of_val(&*self.others) + note
     }
 
     /// Borrows the record in the form that the protocol takes.
@@ -501,17 +512,24 @@ impl PublishQueue {
 
     #[inline]
     fn push(&self, lane: &Lane, record: Outgoing) {
+        if self.enqueue(lane, record) {
+            self.wake();
+        }
+    }
+
+    /// Queues a record, and returns whether the event loop must be woken.
+    #[inline]
+    fn enqueue(&self, lane: &Lane, record: Outgoing) -> bool {
         if record.is_plain_key() {
-            return self.push_keys(lane, &record.namespace, &[record.hash.0]);
+            let is_due = self.is_half_full(lane);
+            return lane.records.push_keys(&record.namespace, &[record.hash.0], is_due);
         }
         let bytes = record.text_bytes();
         if bytes > 0 {
             self.text_bytes.fetch_add(bytes, SeqCst);
         }
         let is_due = record.is_urgent() || self.is_half_full(lane);
-        if lane.records.push(record, is_due) {
-            self.wake();
-        }
+        lane.records.push(record, is_due)
     }
 
     #[inline]
@@ -671,7 +689,17 @@ pub(crate) struct WriteSlot {
 impl WriteSlot {
     /// Queues the write's record, which must have one key per slot. Returns `false`, and publishes
     /// nothing, if the event loop has ended or runs in another process.
-    pub(crate) fn push(mut self, record: Outgoing) -> bool {
+    pub(crate) fn push(self, record: Outgoing) -> bool {
+        self.finish(record, true)
+    }
+
+    /// Like [`push`](Self::push), for a caller that wakes the event loop itself.
+    pub(crate) fn push_without_waking(self, record: Outgoing) -> bool {
+        self.finish(record, false)
+    }
+
+    #[inline]
+    fn finish(mut self, record: Outgoing, wakes: bool) -> bool {
         if !self.queue.home.is_here() {
             return false;
         }
@@ -684,7 +712,9 @@ impl WriteSlot {
             return false;
         }
         self.reserved = 0; // the permits pass to the record, as in `Slots::push`
-        self.queue.push(lane, record);
+        if self.queue.enqueue(lane, record) && wakes {
+            self.queue.wake();
+        }
         true
     }
 

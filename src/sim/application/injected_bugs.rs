@@ -73,5 +73,6 @@ pub(super) fn plan_for(bug: StalenessBug, seed: u64) -> Plan {
         StalenessBug::ForgetsSlowLoads => Plan::for_incident(Incident::SlowQueries, seed),
         StalenessBug::HedgesEveryLoad => Plan::for_incident(Incident::Stall, seed),
         StalenessBug::SharesUncommitted => Plan { rollbacks: 0.5, ..plain },
+        _ => plain,
     }
 }

@@ -94,9 +94,6 @@ impl Service {
         if let Some(delay) = plan.repeat_after.filter(|_| self.role != Role::Released) {
             builder = builder.repeat_after(delay);
         }
-        if self.announces() && !plan.calls_announce {
-            builder = builder.announce_writes();
-        }
         if settings.pushes {
             builder = builder.push(Raw);
         }

@@ -24,6 +24,7 @@ mod gateways;
 mod gathering;
 mod health;
 mod injected_bugs;
+mod intents;
 mod joining;
 mod key_trace;
 mod key_trace_routes;

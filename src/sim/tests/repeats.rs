@@ -1,14 +1,12 @@
-//! `repeat_after`, announcements, and the limits of everything that is invalidated again.
+//! `repeat_after`, the default repeat, and the limits of everything that is invalidated again.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use super::waits::{SECOND, fleet};
-use crate::cache::{AnnounceError, Written};
-use crate::invalidation::AckError;
 use crate::registry::AnyCache as _;
 use crate::sim::{PeerAt, Sim};
-use crate::{Cache, CacheError, EntryOptions, Mesh};
+use crate::{Cache, CacheError, EntryOptions, Mesh, Policy, Raw, Versioned};
 
 /// The latest time of a repeat after one second.
 const DUE: Duration = Duration::from_millis(1_450);
@@ -18,7 +16,7 @@ fn repeating<const N: usize>() -> (Sim, [Cache<u8>; N]) {
     let (mut sim, meshes) = fleet::<N>();
     let caches = meshes.map(|mesh| {
         let builder = mesh.cache_builder("users").stale_while_revalidate(true);
-        builder.repeat_after(SECOND).announce_writes().build().expect("a valid cache")
+        builder.repeat_after(SECOND).build().expect("a valid cache")
     });
     assert!(caches.iter().all(|cache| cache.reserve("early").fill(1)));
     sim.block_on(caches[0].wait_for_pending_clears());
@@ -59,8 +57,8 @@ fn every_kind_is_repeated_once_on_every_peer_without_a_record() {
         }
     }
     sim.run_for(40 * SECOND);
-    let announcements = 4;
-    assert_eq!(sim.node(PeerAt(0)).records_issued(), 8 + announcements);
+    // The intents of writes that end at once are never sent.
+    assert_eq!(sim.node(PeerAt(0)).records_issued(), 8);
 }
 
 #[test]
@@ -77,51 +75,104 @@ fn repeats_beyond_their_memory_become_a_clear_at_the_same_time() {
     assert_eq!(users.get("other"), None);
 }
 
-#[test]
-fn announcement_fails_without_an_acknowledger_unless_the_peer_is_alone() {
-    let (mut sim, [alone]) = repeating();
-    let write = alone.begin_write("ann").try_now().unwrap();
-    assert_eq!((sim.block_on(write.announce()), write.insert(1)), (Ok(()), Written::Stored));
-    let unsure = sim.start_mesh(Mesh::builder("shop").name("q").seed("absent:7946"));
-    let unsure = sim.cache_builder(unsure, "users").repeat_after(SECOND).build().unwrap();
-    sim.run_for(SECOND);
-    assert_eq!(sim.block_on(unsure.begin_write("ann").try_now().unwrap().announce()), Ok(()));
-    assert_eq!([alone, unsure].map(|it| metric(&it, "weft_announcements_failed_total")), [0, 1]);
+/// The latest time of the default repeat.
+const DEFAULT_DUE: Duration = Duration::from_millis(5_700);
 
-    let (mut sim, [users, _]) = repeating();
-    let write = users.begin_write_all(["ann", "bob"]).try_now().unwrap();
-    assert_eq!(sim.block_on(write.announce()), Ok(()));
-    sim.crash(PeerAt(1));
-    sim.run_for(SECOND / 100);
-    let silent = sim.block_on(write.announce());
-    assert!(matches!(silent, Err(AnnounceError::Unacknowledged(AckError::Unconfirmed { .. }))));
-    sim.run_for(20 * SECOND);
-    assert_eq!(write.insert([Some(1)]), Written::Overtaken, "the writer repeats too");
-    assert_eq!(sim.block_on(users.write_through("cy", async || Ok::<_, Infallible>(2))), Ok(2));
-    assert_eq!(metric(&users, "weft_announcements_failed_total"), 2);
-    assert_eq!(metric(&users, "weft_announcements_outlasted_total"), 1);
+#[test]
+fn default_repeat_removes_reloaded_values_and_spares_all_others() {
+    let (mut sim, meshes) = fleet::<2>();
+    let [writer, reader] = meshes.map(|mesh| mesh.cache::<u8>("users").unwrap());
+    assert!(reader.reserve("warm").fill(1));
+    for key in ["kept", "lost"] {
+        assert_eq!(sim.block_on(writer.write_through(key, async || Ok::<_, Infallible>(2))), Ok(2));
+    }
+    sim.run_for(SECOND / 10);
+    // The written value is evicted while the replica still has the old one.
+    writer.shared.store.remove(writer.shared.hash(b"lost"));
+    assert!(writer.reserve("lost").fill(1) && reader.reserve("kept").fill(1));
+    sim.run_for(DEFAULT_DUE);
+    assert_eq!(writer.get_many(["kept", "lost"]), [Some(2), None]);
+    assert_eq!(reader.get_many(["kept", "warm"]), [None, Some(1)]);
+}
+
+#[test]
+fn default_repeat_spares_pushed_values() {
+    let (mut sim, meshes) = fleet::<2>();
+    let open =
+        |mesh: Mesh| mesh.cache_builder::<Versioned<u64>>("prices").push(Raw).build().unwrap();
+    let [writer, reader] = meshes.map(open);
+    assert!(reader.reserve("held").fill(Versioned::new(1, 1)));
+    for key in ["held", "absent"] {
+        let _ = writer.begin_write(key).try_now().unwrap().insert(Versioned::new(2, 2));
+    }
+    sim.run_for(SECOND / 10);
+    assert!(reader.reserve("absent").fill(Versioned::new(1, 1)));
+    sim.run_for(DEFAULT_DUE);
+    assert_eq!(reader.get_many(["held", "absent"]), [Some(Versioned::new(2, 2)), None]);
+}
+
+#[test]
+fn default_repeats_beyond_their_memory_are_dropped_and_counted() {
+    let (mut sim, [mesh]) = fleet();
+    let users = mesh.cache::<u8>("users").unwrap();
+    (0..100).for_each(|index| users.invalidate_prefix([index; 60_000]).local().unwrap());
+    assert!(metric(&users, "weft_repeat_bytes") <= 4 << 20);
+    assert_eq!(metric(&users, "weft_repeat_overflows_total"), 31);
+    assert!(users.reserve("other").fill(1));
+    sim.run_for(DEFAULT_DUE);
+    assert_eq!((users.get("other"), metric(&users, "weft_repeat_bytes")), (Some(1), 0));
+}
+
+#[test]
+fn zero_delay_disables_the_repeat() {
+    let (mut sim, [mesh]) = fleet();
+    let users = mesh.cache_builder::<u8>("users").repeat_after(Duration::ZERO).build().unwrap();
+    users.invalidate("ann").try_now().unwrap();
+    assert!(users.reserve("ann").fill(1));
+    sim.run_for(2 * DEFAULT_DUE);
+    assert_eq!(users.get("ann"), Some(1));
+}
+
+#[test]
+fn default_time_to_live_applies_only_where_nothing_else_sets_an_expiry() {
+    let (mut sim, [mesh]) = fleet();
+    let builder = |name| mesh.cache_builder::<u8>(name);
+    let caches = [
+        builder("default"),
+        builder("never").time_to_live(Duration::MAX),
+        builder("idle").time_to_idle(1_000 * SECOND),
+        builder("local").local(),
+        builder("local-key").policy("ann", Policy::new().local()),
+    ];
+    let caches = caches.map(|builder| builder.build().unwrap());
+    assert!(caches.iter().all(|cache| cache.reserve("ann").fill(1)));
+    sim.block_on(caches[0].lease("desk").grant(1_000 * SECOND)).unwrap();
+    let leased = EntryOptions::new().lease("desk");
+    assert!(caches[0].reserve("leased").fill_with_options(1, &leased));
+    sim.run_for(269 * SECOND);
+    assert_eq!(caches[0].get("ann"), Some(1));
+    sim.run_for(32 * SECOND);
+    assert_eq!(caches[0].get_many(["ann", "leased"]), [None, Some(1)]);
+    assert!(caches[1..].iter().all(|cache| cache.get("ann") == Some(1)));
 }
 
 #[test]
 fn invalid_and_unsupported_settings_are_refused() {
-    let (mut sim, [mesh]) = fleet();
+    let (_sim, [mesh]) = fleet();
     let users = || mesh.cache_builder::<u8>("users");
-    for delay in [Duration::ZERO, Duration::from_millis(99), 61 * SECOND, Duration::MAX] {
+    for delay in [Duration::from_millis(99), 61 * SECOND, Duration::MAX] {
         assert_eq!(
             users().repeat_after(delay).build().err(),
             Some(CacheError::RepeatAfter { delay })
         );
     }
-    assert_eq!(users().announce_writes().build().err(), Some(CacheError::NeedsRepeat));
-    let plain = users().build().unwrap();
+    let _open = users().build().unwrap();
     for (builder, cause) in
         [(users().local(), "a local cache"), (users(), "a different `repeat_after`")]
     {
         let error = builder.repeat_after(SECOND).build().unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
-    let write = plain.begin_write("ann").try_now().unwrap();
-    assert_eq!(sim.block_on(write.announce()), Err(AnnounceError::NeedsRepeat));
 }
 
 #[test]

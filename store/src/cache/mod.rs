@@ -237,7 +237,6 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         let options = tags.into_iter().fold(options, EntryOptions::tag);
         options.check()?;
         let keys: Vec<Vec<u8>> = changes.iter().map(|change| change.key.clone()).collect();
-        // Beginning may announce the write, which removes the keys on other peers.
         writer.check(&changes)?;
         let write = cache.begin_write_all(&keys).await?;
         let is_refused = writer.client.is_down();

@@ -173,7 +173,12 @@ impl Writer {
             if batch.changes.is_empty() {
                 sleep(REPLAY_PAUSE).await;
             } else {
+                // The intents of these writes ended when they were queued.
+                let keys = batch.changes.iter().map(|change| change.key.clone());
+                let guard = cache.invalidate_keys(keys).begin().await;
                 batch_max = self.replay_batch(batch, batch_max, &cache).await;
+                // The batch has invalidated its keys, or has left that to `in_doubt`.
+                drop(guard.cancel_on_drop());
             }
             self.queue.state.send_modify(|state| state.is_busy = false);
         }
@@ -188,12 +193,6 @@ impl Writer {
     ) -> usize {
         let (changes, timeout): (Arc<[Change]>, _) =
             (changes.into(), timeout.max(self.client.timeout));
-        if cache.announces_writes() {
-            // The first announcement has long been repeated. Like it, this one may fail.
-            let keys = changes.iter().map(|change| &change.key);
-            let announced = cache.invalidate_keys(keys).acked(1).publish_regardless();
-            let _ = announced.timeout(RETRY_AFTER).await;
-        }
         let response =
             self.client.replay(self.in_doubt.track(&changes, claims.clone()), timeout).await;
         let is_single = tickets.len() == 1;

@@ -22,7 +22,7 @@ impl Peer {
         let mesh = config.join().await?;
         let mut builder = mesh.cache_builder(NAMESPACE);
         if config.system == System::WeftRepeating {
-            builder = builder.repeat_after(REPEAT_AFTER).announce_writes();
+            builder = builder.repeat_after(REPEAT_AFTER);
         }
         let cache = builder.build()?;
         Ok(Self { mesh, cache })

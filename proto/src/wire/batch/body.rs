@@ -72,6 +72,15 @@ pub struct Run<'a> {
     pub records: Records<'a>,
 }
 
+impl Run<'_> {
+    /// Returns `true` if the records invalidate nothing. See [`Note::is_pending`].
+    #[inline]
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        self.note.as_ref().is_some_and(Note::is_pending)
+    }
+}
+
 impl Body {
     pub(super) fn columns(&self) -> Option<&ArchivedColumns> {
         access::<ArchivedColumns, Failure>(&self.archive[..self.len]).ok()

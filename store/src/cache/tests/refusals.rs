@@ -35,7 +35,7 @@ async fn refusal_by_the_breaker_is_not_announced() {
     let mesh = Mesh::builder("shop").bind(([127, 0, 0, 1], 0).into());
     let mesh = mesh.start().await.expect("a free port");
     let users = mesh.cache_builder("users").repeat_after(Duration::from_secs(60));
-    let users = Cache::builder(users.announce_writes(), MemoryStore::new(100), Raw);
+    let users = Cache::builder(users, MemoryStore::new(100), Raw);
     let users = users.build().expect("a valid cache");
     users.put("k", "x".repeat(90)).await.expect("the value fits");
     drop(guard);

@@ -1,4 +1,4 @@
-//! Store-backed caches with `repeat_after` and `announce_writes`.
+//! Store-backed caches with `repeat_after`, and the intents of their writes.
 
 use super::*;
 
@@ -7,8 +7,7 @@ async fn write_is_announced_before_the_store_changes_and_warm_up_outlasts_the_fi
     let mesh = Mesh::builder("shop").bind(([127, 0, 0, 1], 0).into());
     let (mesh, store) = (mesh.start().await.expect("a free port"), Handle::default());
     let users = mesh.cache_builder("users").repeat_after(Duration::from_millis(100));
-    let users: Cache =
-        StoredCache::builder(users.announce_writes(), store.clone(), Raw).build().expect("a cache");
+    let users: Cache = StoredCache::builder(users, store.clone(), Raw).build().expect("a cache");
     store.0.set("bob", Some("Bob")).await;
     assert_eq!(users.warm_up().run().await.expect("the store is up").cached, 1);
 

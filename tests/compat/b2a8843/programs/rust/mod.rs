@@ -250,7 +250,6 @@ mod database_1 {
     fn users(mesh: &weft::Mesh) -> Result<weft::Cache<String>, weft::CacheError> {
         mesh.cache_builder("users")
             .repeat_after(Duration::from_secs(5))
-            .announce_writes() // For killed writers; see below.
             .time_to_live(Duration::from_secs(600))
             .build()
     }

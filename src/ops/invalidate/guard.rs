@@ -1,0 +1,108 @@
+//! An invalidation that the application holds during its commit.
+
+use std::sync::Arc;
+
+use super::request::{Request, Target};
+use crate::mailbox::Intent;
+use crate::publish::Outgoing;
+use crate::registry::{AnyCache, Held, Record};
+
+/// The state of an invalidation that guards a commit: until it succeeds or is cancelled.
+pub(super) struct Guard {
+    /// Has the peer publish the invalidation if it leaves.
+    held: Held,
+    pub(super) intent: Option<Intent>,
+    /// This process's cache, and the ID under which it tracks the loads that overlap the guard.
+    loads: Option<(Arc<dyn AnyCache>, u64)>,
+    had_cache: bool,
+    task: Option<u32>,
+    /// `false` until the application has the guard, and so can change the source.
+    is_committing: bool,
+}
+
+impl Request<'_> {
+    /// Makes the request guard a commit. If it is invalid, finishing or dropping it reports that.
+    pub(super) fn hold(&mut self, task: Option<u32>) {
+        let Target { publisher, registry, .. } = self.target;
+        let held = registry.hold(published(self.records(true).unwrap_or_default()), publisher);
+        let records = self.records(false).unwrap_or_default();
+        let cache = self.target.cache();
+        let had_cache = cache.is_some();
+        let loads = cache.and_then(|cache| {
+            let all = Vec::from_iter(records.iter().map(|(record, _)| record.clone()));
+            let id = cache.begin_guard(&all, task)?;
+            Some((cache, id))
+        });
+        let records = if publisher.has_queue() { published(records) } else { Vec::new() };
+        // A new intent may wait for the send window, so an earlier one stays open too.
+        let intent = match self.held.as_mut().and_then(|guard| guard.intent.take()) {
+            Some(mut intent) => {
+                intent.extend(records);
+                Some(intent)
+            }
+            None => Intent::open(registry.mailbox(), records),
+        };
+        self.release();
+        self.held =
+            Some(Box::new(Guard { held, intent, loads, had_cache, task, is_committing: true }));
+    }
+
+    /// Makes a guard cover the options that were set after it began.
+    pub(super) fn widen_guard(&mut self) {
+        if let Some(guard) = &self.held {
+            self.hold(guard.task);
+        }
+    }
+
+    pub(super) fn set_committing(&mut self, is_committing: bool) {
+        self.held.iter_mut().for_each(|guard| guard.is_committing = is_committing);
+    }
+
+    /// Ends the guard, if the request is one. Its records, if any, must already be queued.
+    #[inline]
+    pub(super) fn release(&mut self) {
+        if let Some(guard) = self.held.take() {
+            self.end_guard(&guard);
+        }
+    }
+
+    #[cold]
+    fn end_guard(&self, guard: &Guard) {
+        self.target.registry.release(guard.held);
+        match (&guard.loads, self.target.cache()) {
+            (Some((cache, id)), _) => cache.end_guard(*id),
+            // A cache that was opened since has only values that were loaded meanwhile.
+            (None, Some(cache)) if !guard.had_cache => {
+                for (record, _) in self.records(false).unwrap_or_default() {
+                    Record::with_queued(&record, |record| {
+                        record.translate(&*cache, |entries| cache.repeat(false, entries));
+                    });
+                }
+            }
+            (None, _) => {}
+        }
+    }
+
+    /// Schedules the later invalidations of a dropped guard. Returns `false` if the source cannot have
+    /// changed.
+    pub(super) fn doubt_commit(&mut self) -> bool {
+        let Some(guard) = &mut self.held else { return true };
+        if !guard.is_committing {
+            return false;
+        }
+        let intent = guard.intent.take().map(Intent::doubt);
+        for (record, is_published) in self.records(false).unwrap_or_default() {
+            let publisher = is_published.then_some(self.target.publisher);
+            self.target.registry.doubt(record, publisher, intent.clone());
+        }
+        true
+    }
+}
+
+fn published(records: Vec<(Outgoing, bool)>) -> Vec<Outgoing> {
+    records
+        .into_iter()
+        .filter(|(_, is_published)| *is_published)
+        .map(|(record, _)| record)
+        .collect()
+}

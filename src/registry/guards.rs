@@ -1,0 +1,162 @@
+//! The loads that overlap a held invalidation, and so may read its transaction's uncommitted rows.
+//!
+//! This does for [guards](crate::Invalidate::repeat_on_drop) what [`OpenWrites`](super::OpenWrites)
+//! does for writes. A guard can name a tag, a pattern or any number of keys, so each keeps its own
+//! list of loads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use weft_cache::Pattern;
+use weft_cache::flight::Privacy;
+use weft_proto::id::KeyHash;
+
+use super::open_writes::PRIVATE_LOADS;
+use crate::runtime::current_task;
+
+/// The loaded keys that one guard remembers, in about 2 MiB. It lets no further ones be stored.
+const LOADED_KEYS_MAX: usize = 1 << 16;
+
+/// The entries that a guard will invalidate.
+#[derive(Default)]
+pub(crate) struct Guarded {
+    pub(crate) hashes: BTreeSet<u64>,
+    pub(crate) tags: BTreeSet<u32>,
+    /// Empty for the whole namespace.
+    pub(crate) prefix: Option<Box<[u8]>>,
+    pub(crate) pattern: Option<Pattern>,
+}
+
+/// The open guards of one cache. The application's transactions bound their number.
+#[derive(Default)]
+pub(crate) struct Guards {
+    /// Spares loads the lock. `SeqCst` orders it with the fence, as the lock would.
+    count: AtomicUsize,
+    open: Mutex<BTreeMap<u64, Guard>>,
+}
+
+struct Guard {
+    guarded: Guarded,
+    /// The task that holds it, unless the caller tracks its own context.
+    task: Option<u32>,
+    /// The loads outside that task that its tags, prefix or pattern have made private.
+    private_loads: u32,
+    loaded: BTreeMap<u64, Loaded>,
+}
+
+#[derive(Default)]
+struct Loaded {
+    count: u32,
+    /// Whether the guard covers the key itself, and not only a tag that its value may have.
+    is_covered: bool,
+    is_filled: bool,
+}
+
+impl Guard {
+    fn matches(&self, key: &[u8]) -> bool {
+        self.guarded.prefix.as_ref().is_some_and(|prefix| key.starts_with(prefix))
+            || self.guarded.pattern.as_ref().is_some_and(|pattern| pattern.matches(key))
+    }
+
+    fn loaded(&mut self, hash: KeyHash) -> Option<&mut Loaded> {
+        let fits = self.loaded.len() < LOADED_KEYS_MAX || self.loaded.contains_key(&hash.0);
+        fits.then(|| self.loaded.entry(hash.0).or_default())
+    }
+
+    fn begin_load(&mut self, hash: KeyHash, key: &[u8]) -> Privacy {
+        let is_named = self.guarded.hashes.contains(&hash.0);
+        let is_covered = is_named || self.matches(key);
+        if !is_covered && self.guarded.tags.is_empty() {
+            return Privacy::Shared;
+        }
+        let is_own = self.task == Some(current_task());
+        let has_budget = is_named || self.private_loads < PRIVATE_LOADS;
+        let privacy = if is_covered { Privacy::Private } else { Privacy::IfTagged };
+        let Some(loaded) = self.loaded(hash) else { return privacy };
+        loaded.is_covered = is_covered;
+        if is_own {
+            return privacy;
+        }
+        // Counting by key too lets the waiters of a hot key share its ninth load.
+        loaded.count = loaded.count.saturating_add(1);
+        if loaded.count > PRIVATE_LOADS || !has_budget {
+            return Privacy::Shared;
+        }
+        self.private_loads += u32::from(is_covered && !is_named);
+        privacy
+    }
+
+    fn end_load(&mut self, hash: KeyHash, key: &[u8], tags: &[u32], privacy: Privacy) -> bool {
+        let is_tagged = tags.iter().any(|tag| self.guarded.tags.contains(tag));
+        if is_tagged && privacy == Privacy::IfTagged {
+            let is_own = self.task == Some(current_task());
+            self.private_loads = self.private_loads.saturating_add(u32::from(!is_own));
+            return true;
+        }
+        let is_covered = is_tagged || self.guarded.hashes.contains(&hash.0) || self.matches(key);
+        is_covered && self.loaded(hash).map(|loaded| loaded.is_filled = true).is_none()
+    }
+}
+
+impl Guards {
+    /// Returns `true` if any guard is open.
+    #[inline]
+    pub(crate) fn any(&self) -> bool {
+        self.count.load(SeqCst) > 0
+    }
+
+    /// Opens a guard, and returns its ID.
+    pub(crate) fn add(&self, guarded: Guarded, task: Option<u32>) -> u64 {
+        let mut open = self.open();
+        let id = open.last_key_value().map_or(0, |(id, _)| id + 1);
+        open.insert(id, Guard { guarded, task, private_loads: 0, loaded: BTreeMap::new() });
+        self.count.store(open.len(), SeqCst);
+        id
+    }
+
+    /// Records that the current task begins a load.
+    pub(crate) fn begin_load(&self, hash: KeyHash, key: &[u8]) -> Privacy {
+        let mut open = self.open();
+        let privacies = open.values_mut().map(|guard| guard.begin_load(hash, key));
+        privacies.max().unwrap_or(Privacy::Shared)
+    }
+
+    /// Records that a load has returned `tags`. Returns `true` if its value must stay private.
+    pub(crate) fn end_load(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        tags: &[u32],
+        privacy: Privacy,
+    ) -> bool {
+        let mut is_private = false;
+        for guard in self.open().values_mut() {
+            is_private |= guard.end_load(hash, key, tags, privacy);
+        }
+        is_private
+    }
+
+    /// Returns the keys and the tags whose loads in flight may have read the guard's transaction.
+    pub(crate) fn loading(&self, id: u64) -> (Vec<KeyHash>, Vec<u32>) {
+        let open = self.open();
+        let Some(guard) = open.get(&id) else { return Default::default() };
+        let covered = guard.loaded.iter().filter(|(_, loaded)| loaded.is_covered);
+        let tags = guard.guarded.tags.iter().filter(|_| !guard.loaded.is_empty());
+        (covered.map(|(&hash, _)| KeyHash(hash)).collect(), tags.copied().collect())
+    }
+
+    /// Closes a guard, and returns the keys that were stored while it was open.
+    pub(crate) fn remove(&self, id: u64) -> Vec<u64> {
+        let mut open = self.open();
+        let loaded = open.remove(&id).map(|guard| guard.loaded).unwrap_or_default();
+        self.count.store(open.len(), SeqCst);
+        drop(open);
+        loaded.into_iter().filter(|(_, loaded)| loaded.is_filled).map(|(hash, _)| hash).collect()
+    }
+
+    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Guard>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,155 @@
+//! Loads that overlap a guard, and calls that disagree about a key's tags.
+
+use std::future::ready;
+
+use futures_util::FutureExt as _;
+use tokio::sync::oneshot;
+use weft::{Answer, Cache, EntryOptions, Invalidate, Load, Mesh};
+
+use crate::settings::Loading;
+
+const COMMITTED: u8 = 1;
+const UNCOMMITTED: u8 = 2;
+
+type Guarding = fn(&Cache<u8>) -> Invalidate<'_>;
+
+/// Every guard that covers `ann`, whose values have the tag `staff` and depend on `team`.
+const GUARDS: [Guarding; 7] = [
+    |users| users.invalidate("ann"),
+    |users| users.invalidate_keys(["cy", "ann"]),
+    |users| users.invalidate_tag("staff"),
+    |users| users.invalidate("team").cascade(),
+    |users| users.invalidate_prefix("an"),
+    |users| users.invalidate_pattern("?nn"),
+    |users| users.invalidate_all(),
+];
+
+async fn users() -> Cache<u8> {
+    Mesh::standalone("shop").start().await.unwrap().cache("users").unwrap()
+}
+
+fn attachments() -> EntryOptions {
+    EntryOptions::new().tag("staff").depends_on("team")
+}
+
+async fn read(users: Cache<u8>, query: impl Future<Output = u8>) -> u8 {
+    let answer = |row| Ok::<_, ()>(Answer::with_options(row, attachments()));
+    users.read_through_with("ann", |_| query.map(answer)).await.unwrap()
+}
+
+/// Reads `ann` in a task of its own.
+fn request(users: &Cache<u8>, row: u8) -> tokio::task::JoinHandle<u8> {
+    tokio::spawn(read(users.clone(), ready(row)))
+}
+
+/// Loads the uncommitted row, while another request waits for that load.
+async fn read_in_transaction(users: Cache<u8>) {
+    let (reply, query) = oneshot::channel();
+    let mut load = Box::pin(read(users.clone(), query.map(Result::unwrap)));
+    assert_eq!(load.as_mut().now_or_never(), None);
+    let other = request(&users, COMMITTED);
+    tokio::task::yield_now().await;
+    reply.send(UNCOMMITTED).unwrap();
+    assert_eq!((load.await, other.await.unwrap()), (UNCOMMITTED, COMMITTED));
+}
+
+#[tokio::test]
+async fn uncommitted_value_under_a_guard_reaches_no_other_caller() {
+    for guarding in GUARDS {
+        let users = users().await;
+        let guard = guarding(&users).begin().await;
+        tokio::spawn(read_in_transaction(users.clone())).await.unwrap();
+        for _ in 0..12 {
+            read_in_transaction(users.clone()).await;
+            users.invalidate("ann").await.unwrap();
+        }
+        drop(guard.cancel_on_drop());
+    }
+}
+
+#[tokio::test]
+async fn cancelled_guard_removes_only_what_was_loaded_meanwhile() {
+    for guarding in GUARDS {
+        let users = users().await;
+        assert!(users.reserve("annie").fill_with_options(COMMITTED, &attachments()));
+        let guard = guarding(&users).begin().await;
+        for _ in 0..100 {
+            request(&users, UNCOMMITTED).await.unwrap();
+        }
+        assert_eq!(users.stats().loads, 9);
+        drop(guard.cancel_on_drop());
+        assert_eq!(users.get_many(["ann", "annie"]), [None, Some(COMMITTED)]);
+    }
+}
+
+#[tokio::test]
+async fn load_in_flight_at_a_rollback_is_not_stored() {
+    for guarding in GUARDS {
+        let users = users().await;
+        let guard = guarding(&users).begin().await;
+        let cache = users.clone();
+        let loads = tokio::spawn(async move { [(); 10].map(|()| cache.reserve("ann")) });
+        let loads = loads.await.unwrap();
+        drop(guard.cancel_on_drop());
+        assert_eq!(loads.map(|it| it.fill_with_options(UNCOMMITTED, &attachments())), [false; 10]);
+    }
+}
+
+#[tokio::test]
+async fn tag_guard_costs_other_keys_nothing() {
+    let users = users().await;
+    let guard = users.invalidate_tag("guests").begin().await;
+    assert_eq!(read(users.clone(), ready(COMMITTED)).await, COMMITTED);
+    let in_flight = users.reserve("bob");
+    drop(guard.cancel_on_drop());
+    assert!(in_flight.fill_with_options(COMMITTED, &attachments()));
+    assert_eq!(users.get("ann"), Some(COMMITTED));
+}
+
+#[tokio::test]
+async fn cancelled_guard_covers_a_cache_that_was_opened_meanwhile() {
+    let mesh = Mesh::standalone("shop").start().await.unwrap();
+    let guard = mesh.invalidate_tag("users", "staff").begin().await;
+    let users = mesh.cache::<u8>("users").unwrap();
+    read(users.clone(), ready(UNCOMMITTED)).await;
+    drop(guard.cancel_on_drop());
+    assert_eq!(users.get("ann"), None);
+}
+
+#[tokio::test]
+async fn call_that_names_a_tag_reloads_a_plain_value_once() {
+    use Loading::{GetOrLoad, GetOrLoadStale, ReadThrough, Reservation};
+    for plain in [ReadThrough, GetOrLoad, GetOrLoadStale, Reservation] {
+        let users = users().await;
+        assert_eq!(plain.load(&users, "ann", ready(1)).await, Ok(1));
+        assert_eq!(read(users.clone(), ready(2)).await, 2, "{plain:?}");
+        assert_eq!(read(users.clone(), ready(3)).await, 2);
+        users.invalidate_tag("staff").await.unwrap();
+        assert_eq!(plain.load(&users, "ann", ready(4)).await, Ok(4));
+    }
+}
+
+#[tokio::test]
+async fn call_that_names_a_tag_does_not_join_a_plain_load() {
+    let users = users().await;
+    let (reply, query) = oneshot::channel();
+    let mut plain = Box::pin(Loading::ReadThrough.load(&users, "ann", query.map(Result::unwrap)));
+    assert_eq!(plain.as_mut().now_or_never(), None);
+    assert_eq!(read(users.clone(), ready(2)).now_or_never(), Some(2));
+    reply.send(1).unwrap();
+    assert_eq!(plain.await, Ok(1));
+    users.invalidate_tag("staff").await.unwrap();
+    assert_eq!(read(users, ready(3)).await, 3);
+}
+
+#[tokio::test]
+async fn loading_cache_keeps_a_warm_up_until_it_uses_tags() {
+    let mesh = Mesh::standalone("shop").start().await.unwrap();
+    let loader = async |_: Load<u8>| std::io::Result::Ok(2);
+    let users = mesh.cache_builder::<u8>("users").loader(loader).build().unwrap();
+    assert!(["ann", "bob", "cy"].iter().all(|key| users.reserve(key).fill(1)));
+    // The first load shows that the loader attaches nothing.
+    assert_eq!([users.fetch("ann").await.unwrap(), users.fetch("bob").await.unwrap()], [2, 1]);
+    users.invalidate_tag("staff").await.unwrap();
+    assert_eq!(users.fetch("cy").await.unwrap(), 2);
+}
