@@ -31,17 +31,16 @@ enum Tag {
 /// rules apply equally to dependencies and leases.
 ///
 /// - A value that is stored without tags keeps those of the entry that it replaces, if any.
-/// - A value that was loaded without its tag stays cached when that tag is invalidated.
+/// - A value that was loaded without its tag stays cached when that tag is invalidated. If it came
+///   from a call that cannot attach tags, such as `read_through` or `fill`, a call that can loads the
+///   key again instead of using it.
 /// - A value that was written or pushed without tags is removed by every tag invalidation, cascade
 ///   or end of a lease in its cache, because a load might have attached that tag. After a lease
-///   expires, the removal takes about a second.
-/// - The exception is a plain `Cache` in which some writes pass tags, no load does, and
-///   `write_through` is not used. It assumes that a write without tags is deliberate, and keeps the
-///   value.
+///   expires, the removal takes about a second. A local cache keeps such a value.
 ///
-/// A cache that uses tags logs one warning if it also uses calls that cannot attach any, such as
-/// `read_through`, if none of its loaders attaches any, or if the exception applies. Ignore the
-/// warning if those values need no tags. A loader that tags only some values causes no warning.
+/// A cache that uses tags logs one warning if it also uses calls that cannot attach any, or if none of
+/// its loaders attaches any. Ignore the warning if those values need no tags. A loader that tags only
+/// some values causes no warning.
 ///
 /// As a safeguard, a cache remembers up to 4,096 keys that had tags. If a call that causes the
 /// warning stores one of those keys without any, every later tag invalidation removes that value,

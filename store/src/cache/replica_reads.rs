@@ -36,8 +36,8 @@ pub(super) async fn invalidate<V: Clone + Send + Sync + 'static>(
                 Some(Source::Replica) | None if interval == RETRY_AFTER => tracing::warn!(
                     namespace,
                     "the store reads from a read-only server, and caches outdated values if that \
-                     lags; set `repeat_after` if it should use a replica, or else give it an \
-                     address that leads to the primary"
+                     lags by over 5 s; lengthen `repeat_after` if it should use such a replica, or \
+                     else give it an address that leads to the primary"
                 ),
                 _ => {}
             }
