@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyDict, PyTuple};
+use pyo3::types::{PyBool, PyDict, PyList, PySet, PyTuple};
 use weft::invalidation::AckError;
 use weft::{CacheBuilder, EntryOptions, Invalidate, Mesh};
 
 use crate::MeshError;
+use crate::guard::Guard;
 use crate::handle::Handle;
 use crate::key::Call;
 use crate::process::{self, Object};
@@ -21,13 +22,15 @@ use crate::raw::{StaticRef, callback, without_signals};
 const ANY_OWNER: u64 = 0;
 
 // A value keeps its kind below its owner, in the same word, so that entries do not grow.
-const KIND_BITS: u32 = 3;
+const KIND_BITS: u32 = 4;
 /// The value is not independent of transactions. See `weft_mesh/_reads.py`.
 const DEPENDENT: u64 = 1;
 /// Only the value's exact owner may read it.
 const SCOPED: u64 = 2;
 /// The object is a `Copies`. See `weft_mesh/_values.py`.
 const COPIES: u64 = 4;
+/// The call that loaded the value named no tags, so one that names some must load it again.
+const PLAIN: u64 = 8;
 
 /// The number of [`Writer`]s. The GIL orders its accesses, and those of all [`Hits`].
 static WRITERS: AtomicUsize = AtomicUsize::new(0);
@@ -136,8 +139,29 @@ impl Store {
         Ok(found.unwrap_or(default))
     }
 
+    /// Like `get`, for `get_or_load`. A value that was loaded without tags is a miss for a caller
+    /// that names some.
+    fn get_with_tags<'py>(
+        &self,
+        key: &str,
+        owner: u64,
+        default: Bound<'py, PyAny>,
+        args: &Bound<'py, PyTuple>,
+        tags: &Bound<'py, PyAny>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let call = Call::new(None, args, None);
+        let found = self.find(default.py(), key.as_bytes(), owner)?;
+        let Some(found) = found.filter(|(_, kind)| kind & PLAIN == 0 || !names_tags(tags)) else {
+            return Ok(default);
+        };
+        Ok(self.serve(found, Some(&call), self.hits.get())?.unwrap_or(default))
+    }
+
     /// Like `get`, but also in a transaction that has written.
-    #[pyo3(signature = (key, owner, default, args = None, kwargs = None, hits = None))]
+    #[pyo3(signature = (
+        key, owner, default, args = None, kwargs = None, hits = None, needs_tags = false
+    ))]
+    #[expect(clippy::too_many_arguments, reason = "a tuple would cost each hit an allocation")]
     fn get_committed<'py>(
         &self,
         key: &str,
@@ -146,10 +170,12 @@ impl Store {
         args: Option<&Bound<'py, PyTuple>>,
         kwargs: Option<&Bound<'py, PyDict>>,
         hits: Option<&Bound<'py, Hits>>,
+        needs_tags: bool,
     ) -> PyResult<Bound<'py, PyAny>> {
         let call = args.map(|args| Call::new(None, args, kwargs));
         let hits = hits.map_or_else(|| self.hits.get(), Bound::get);
         let found = self.find(default.py(), key.as_bytes(), owner)?;
+        let found = found.filter(|(_, kind)| !needs_tags || kind & PLAIN == 0);
         found.map_or(Ok(default), |found| hit(found, call.as_ref(), hits))
     }
 
@@ -161,8 +187,10 @@ impl Store {
         default: Bound<'py, PyAny>,
         args: Option<&Bound<'py, PyTuple>>,
         kwargs: Option<&Bound<'py, PyDict>>,
+        needs_tags: bool,
     ) -> PyResult<Bound<'py, PyAny>> {
         let found = self.table()?.with_fallback(key.as_bytes(), |it| it.read(default.py(), owner));
+        let found = found.filter(|(_, kind)| !needs_tags || kind & PLAIN == 0);
         let call = args.map(|args| Call::new(None, args, kwargs));
         found.map_or(Ok(default), |found| result_of(found, call.as_ref()))
     }
@@ -181,16 +209,34 @@ impl Store {
         Ok(Reservations(self.table()?.reserve_any()))
     }
 
-    fn invalidate_keys(&self, keys: Vec<String>, is_in_doubt: bool) -> PyResult<()> {
-        publish(self.table()?.invalidate_keys(&keys), is_in_doubt)
+    /// Invalidates the keys, or else the tag, or else all entries.
+    fn invalidate(
+        &self,
+        keys: Option<Vec<String>>,
+        tag: Option<&str>,
+        is_in_doubt: bool,
+    ) -> PyResult<()> {
+        let table = self.table()?;
+        match (keys, tag) {
+            (Some(keys), _) => publish(table.invalidate_keys(keys), is_in_doubt),
+            (None, Some(tag)) => publish(table.invalidate_tag(tag), is_in_doubt),
+            (None, None) => publish(table.invalidate_all(), is_in_doubt),
+        }
     }
 
-    fn invalidate_tag(&self, tag: &str, is_in_doubt: bool) -> PyResult<()> {
-        publish(self.table()?.invalidate_tag(tag), is_in_doubt)
-    }
-
-    fn invalidate_all(&self, is_in_doubt: bool) -> PyResult<()> {
-        publish(self.table()?.invalidate_all(), is_in_doubt)
+    /// Opens the intent to `invalidate` in `peer`, which must be attached.
+    fn guard(
+        &self,
+        peer: Py<Handle>,
+        keys: Option<Vec<String>>,
+        tag: Option<String>,
+    ) -> PyResult<Guard> {
+        let table = self.table()?;
+        Ok(match (keys, tag) {
+            (Some(keys), _) => Guard::open(peer, table.invalidate_keys(keys)),
+            (None, Some(tag)) => Guard::open(peer, table.invalidate_tag(tag)),
+            (None, None) => Guard::open(peer, table.invalidate_all()),
+        })
     }
 
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
@@ -218,8 +264,19 @@ impl Store {
         call: Option<&Call<'_, 'py>>,
         hits: &Hits,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let Some((object, kind)) = self.find(py, key, owner)? else { return Ok(None) };
-        if WRITERS.load(Relaxed) > 0 && self.is_bypassed(py, kind, call)? {
+        let Some(found) = self.find(py, key, owner)? else { return Ok(None) };
+        self.serve(found, call, hits)
+    }
+
+    /// Returns the result of a hit, unless the caller's transaction has written.
+    #[inline(always)]
+    fn serve<'py>(
+        &self,
+        (object, kind): Found<'py>,
+        call: Option<&Call<'_, 'py>>,
+        hits: &Hits,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        if WRITERS.load(Relaxed) > 0 && self.is_bypassed(object.py(), kind, call)? {
             callback::release(object);
             return Ok(None);
         }
@@ -248,8 +305,8 @@ impl Store {
 
     fn build(&self, mesh: &Mesh) -> Result<weft::Cache<Value>, weft::CacheError> {
         let Options { capacity, ttl, max_staleness, repeat_after, grace } = self.options;
-        let builder = mesh.cache_builder(&self.name).capacity(capacity);
-        let builder = ttl.into_iter().map(seconds).fold(builder, CacheBuilder::time_to_live);
+        let ttl = ttl.map_or(Duration::MAX, seconds);
+        let builder = mesh.cache_builder(&self.name).capacity(capacity).time_to_live(ttl);
         let builder =
             max_staleness.into_iter().map(seconds).fold(builder, CacheBuilder::max_staleness);
         let builder =
@@ -270,30 +327,38 @@ impl Reservation {
     }
 
     /// Stores the value, and returns whether it was accepted. `ttl` replaces the cache's.
+    ///
+    /// Returns `None` if the value may come from an open write, and so must reach no other caller.
     fn fill(
         &mut self,
         value: Py<PyAny>,
         owner: u64,
         tags: Vec<String>,
         ttl: Option<f64>,
-        kind: (bool, bool, bool),
-    ) -> bool {
-        let (is_copied, is_independent, is_scoped) = kind;
-        let bits = [(is_copied, COPIES), (!is_independent, DEPENDENT), (is_scoped, SCOPED)];
+        kind: (bool, bool, bool, bool),
+    ) -> Option<bool> {
+        let (is_copied, is_independent, is_scoped, is_plain) = kind;
+        let bits = [
+            (is_copied, COPIES),
+            (!is_independent, DEPENDENT),
+            (is_scoped, SCOPED),
+            (is_plain, PLAIN),
+        ];
         let owner = bits.iter().filter(|it| it.0).fold(owner << KIND_BITS, |all, it| all | it.1);
         let options = tags.iter().fold(EntryOptions::new(), EntryOptions::tag);
         let options = ttl.into_iter().map(seconds).fold(options, EntryOptions::ttl);
         let value = Value { object: Object::new(value), owner };
-        self.permit
-            .take()
-            .is_some_and(|permit| without_signals(|| permit.fill_with_options(value, &options)))
+        let Some(permit) = self.permit.take() else { return Some(false) };
+        without_signals(|| permit.finish(value, Some(&options)))
     }
 }
 
 #[pymethods]
 impl Reservations {
-    fn of(&self, key: &str) -> Reservation {
-        Reservation { permit: Some(self.0.of(key)) }
+    /// Returns a permit, which counts as a load of the key for every open [`Guard`].
+    fn of(&self, py: Python<'_>, key: &str) -> PyResult<Reservation> {
+        process::catch_up(py)?;
+        Ok(Reservation { permit: Some(self.0.of(key)) })
     }
 }
 
@@ -338,6 +403,19 @@ impl Hits {
 #[pyfunction]
 pub(crate) fn dependent_hits() -> u64 {
     DEPENDENT_HITS.count()
+}
+
+/// Returns whether a caller's `tags` may have any. Asking another iterable could run a query.
+#[pyfunction]
+#[inline(always)]
+pub(crate) fn names_tags(tags: &Bound<'_, PyAny>) -> bool {
+    if let Ok(tuple) = tags.cast_exact::<PyTuple>() {
+        return !tuple.is_empty();
+    }
+    if let Ok(list) = tags.cast_exact::<PyList>() {
+        return !list.is_empty();
+    }
+    !tags.cast_exact::<PySet>().is_ok_and(PySetMethods::is_empty)
 }
 
 #[inline(always)]

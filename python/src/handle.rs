@@ -97,6 +97,12 @@ impl Handle {
         siblings.into_iter().flatten().map(|it| (it.slot, it.pid)).collect()
     }
 
+    /// Returns whether no other process can have values, even if one that has exited is a member.
+    fn is_alone(&self) -> bool {
+        let is_in_roster = |name: &String| self.peer.slot_of(name).is_some();
+        self.siblings().is_empty() && self.peer.live_members().iter().all(is_in_roster)
+    }
+
     /// Brings `status` up to date.
     fn refresh(&self) -> Pending {
         let mesh = self.mesh().clone();

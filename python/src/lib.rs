@@ -10,6 +10,7 @@
 
 mod cache;
 mod function;
+mod guard;
 mod handle;
 mod joining;
 mod key;
@@ -45,6 +46,8 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<cache::Writer>()?;
     module.add_class::<cache::Hits>()?;
     module.add_function(wrap_pyfunction!(cache::dependent_hits, module)?)?;
+    module.add_function(wrap_pyfunction!(cache::names_tags, module)?)?;
+    module.add_class::<guard::Guard>()?;
     module.add_class::<function::Function>()?;
     module.add_class::<key::Template>()?;
     module.add_class::<handle::Handle>()?;

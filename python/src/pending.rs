@@ -2,11 +2,10 @@
 
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Mutex, OnceLock};
-use std::task::{Context, Poll, Waker};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use pollster::block_on;
 use pyo3::prelude::*;
 
 use crate::peer::lock;
@@ -23,9 +22,33 @@ pub(crate) struct Pending {
     outcome: OnceLock<Outcome>,
 }
 
+/// Wakes a thread. `thread::park` would need a thread-local, which uWSGI's exit hooks lack.
+#[derive(Default)]
+struct Alarm {
+    is_woken: Mutex<bool>,
+    changed: Condvar,
+}
+
+impl Wake for Alarm {
+    fn wake(self: Arc<Self>) {
+        *lock(&self.is_woken) = true;
+        self.changed.notify_one();
+    }
+}
+
 impl Pending {
     pub(crate) fn new(future: impl Future<Output = Outcome> + Send + 'static) -> Self {
         Self { future: Mutex::new(Box::pin(future)), outcome: OnceLock::new() }
+    }
+
+    fn poll_with(&self, waker: &Waker) -> bool {
+        let mut future = lock(&self.future);
+        if self.outcome.get().is_none()
+            && let Poll::Ready(it) = future.as_mut().poll(&mut Context::from_waker(waker))
+        {
+            self.outcome.get_or_init(|| it);
+        }
+        self.outcome.get().is_some()
     }
 }
 
@@ -33,20 +56,19 @@ impl Pending {
 impl Pending {
     /// Returns whether the operation has ended.
     fn poll(&self) -> bool {
-        let mut future = lock(&self.future);
-        if self.outcome.get().is_none()
-            && let Poll::Ready(it) = future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-        {
-            self.outcome.get_or_init(|| it);
-        }
-        self.outcome.get().is_some()
+        self.poll_with(Waker::noop())
     }
 
-    /// Blocks the thread until it has.
-    fn wait(&self, py: Python<'_>) {
+    /// Blocks the thread until the operation can advance, for `seconds` at most.
+    fn wait(&self, py: Python<'_>, seconds: f64) {
+        let alarm = Arc::new(Alarm::default());
+        if self.poll_with(&Waker::from(Arc::clone(&alarm))) {
+            return;
+        }
+        let timeout = Duration::try_from_secs_f64(seconds).unwrap_or_default();
         py.detach(|| {
-            let mut future = lock(&self.future);
-            self.outcome.get_or_init(|| block_on(future.as_mut()));
+            let is_woken = lock(&alarm.is_woken);
+            drop(alarm.changed.wait_timeout_while(is_woken, timeout, |is_woken| !*is_woken));
         });
     }
 

@@ -72,6 +72,12 @@ def eventually(read, expected=True, timeout_s=TIMEOUT_S):
         time.sleep(POLL_INTERVAL_S)
 
 
+def until_stored(cache, key, load):
+    """Calls `load` until its result is cached, which an open write delays. Returns that result."""
+    eventually(lambda: load() == cache.get(key, object()))
+    return cache.get(key)
+
+
 def code_blocks(page: Path, language: str) -> list[str]:
     """Returns the code that a Markdown page has in one language."""
     return re.findall(rf"^```{language}\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)

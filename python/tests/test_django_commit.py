@@ -3,16 +3,17 @@
 import contextlib
 import unittest
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
-from django.db import IntegrityError, connection, connections, transaction
+from django.db import IntegrityError, OperationalError, connection, connections, transaction
 from django.db.models import QuerySet
 from django.test import TestCase
 
 import weft_mesh as weft
 from django_support import RollbackError, databases, in_thread
-from support import worker
+from support import until_stored, worker
 from weft_mesh.django import invalidate_on_commit
 
 
@@ -53,8 +54,7 @@ def test_commit_removes_what_was_cached_during_the_transaction(cache, name, form
             "keys": lambda: invalidate_on_commit(cache, 2, 1),
             "tag": lambda: invalidate_on_commit(cache, tag="user:1"),
         }[form]()
-        assert in_thread(lambda: name(1)) == "old"
-        assert in_thread(lambda: cache.get(1)) == "old"
+        assert in_thread(lambda: until_stored(cache, 1, lambda: name(1))) == "old"
     assert name(1) == "new"
 
 
@@ -76,9 +76,9 @@ def test_commit_uses_the_key_of_a_bound_method_at_call_time(cache):
             return field
 
     instance = Model(pk=7)
+    instance.load("a")
     with transaction.atomic():
         invalidate_on_commit(instance.load, "a")
-        in_thread(lambda: instance.load("a"))
         instance.pk = None
         assert in_thread(lambda: cache.get("7:a")) == "a"
     assert cache.get("7:a") is None
@@ -88,7 +88,7 @@ def test_commit_follows_the_given_database(cache):
     with transaction.atomic(using="other"):
         with transaction.atomic():
             invalidate_on_commit(cache, "k", using="other")
-        in_thread(lambda: cache.get_or_load("k", lambda: 1))
+        in_thread(lambda: until_stored(cache, "k", lambda: cache.get_or_load("k", lambda: 1)))
         assert in_thread(lambda: cache.get("k")) == 1
     assert cache.get("k") is None
 
@@ -100,6 +100,7 @@ def test_commit_invalidates_after_an_earlier_callback_raises(name):
         invalidate_on_commit(name, 1)
         assert in_thread(lambda: name(1)) == "old"
 
+    assert name(1) == "old"
     # An exception that is kept also keeps the callbacks that it skipped.
     with pytest.raises(ZeroDivisionError) as kept:
         transaction.atomic(change)()
@@ -116,7 +117,7 @@ def test_commit_runs_later_callbacks_if_the_mesh_fails(cache, monkeypatch, caplo
     assert "no socket" in caplog.text
 
 
-def test_commit_that_violates_a_constraint_is_not_in_doubt(name, doubted):
+def test_commit_that_violates_a_constraint_invalidates_nothing(name, published):
     with connection.cursor() as cursor:
         cursor.execute(
             "CREATE TABLE t (a PRIMARY KEY, b REFERENCES t DEFERRABLE INITIALLY DEFERRED)"
@@ -131,7 +132,7 @@ def test_commit_that_violates_a_constraint_is_not_in_doubt(name, doubted):
 
     with pytest.raises(IntegrityError):
         transaction.atomic(change)()
-    assert (name(1), doubted) == ("old", [])
+    assert (name(1), published) == ("old", [])
 
 
 def test_transaction_reads_its_own_write(name):
@@ -161,6 +162,7 @@ def test_autocommit_invalidates_at_once_without_connecting(cache):
 
 
 def test_manual_transaction_invalidates_at_its_commit(cache, name):
+    assert name(1) == "old"
     transaction.set_autocommit(False)
     rename("new")
     invalidate_on_commit(name, 1)
@@ -169,23 +171,68 @@ def test_manual_transaction_invalidates_at_its_commit(cache, name):
     assert name(1) == cache.get(1) == "new"
 
 
-def test_commit_keeps_the_order_and_announces_old_changes_again(cache, published, monkeypatch):
-    monkeypatch.setattr("weft_mesh._transactions.ANNOUNCEMENT_AGE_MAX_S", 0)
+def test_commit_keeps_the_order(cache, published, monkeypatch):
     monkeypatch.setattr(connection, "_commit", lambda: published.append("COMMIT"))
     with transaction.atomic():
         transaction.on_commit(lambda: published.append("callback"))
         invalidate_on_commit(cache, "user")
         invalidate_on_commit(cache, "page")
-    assert published == [*["user", "page"] * 2, "COMMIT", *["user", "page"] * 2, "callback"]
+    assert published == ["COMMIT", *["user", "page"] * 2, "callback"]
+
+
+@pytest.mark.parametrize(("age_max_s", "count"), [(0, 2), (3600, 1)])
+def test_commit_renews_an_old_intent_for_released_peers(cache, monkeypatch, age_max_s, count):
+    monkeypatch.setattr("weft_mesh._table.INTENT_AGE_MAX_S", age_max_s)
+    awaited = []
+    monkeypatch.setattr("weft_mesh._peer.hand_over", lambda _, guard=None: awaited.append(guard))
+    with transaction.atomic():
+        invalidate_on_commit(cache, "k")
+        [change] = weft._transactions.entered()[0].pending
+        guards = change._guards
+    assert (len(guards), awaited) == (count, [guards[-1], None])
+
+
+@pytest.mark.parametrize("end", ["rollback", "close", "failed rollback"])
+def test_rollback_invalidates_nothing(cache, name, published, monkeypatch, end):
+    assert name(1) == "old"
+    with contextlib.suppress(RollbackError), transaction.atomic():
+        rename("new")
+        invalidate_on_commit(name, 1)
+        if end == "close":
+            connection.close()
+        elif end == "failed rollback":
+            monkeypatch.setattr(connection, "_rollback", Mock(side_effect=OperationalError))
+        raise RollbackError
+    assert (cache.get(1), published) == ("old", [])
+
+
+def test_turning_autocommit_on_invalidates_as_a_commit_does(name):
+    assert name(1) == "old"
+    transaction.set_autocommit(False)
+    connection.cursor().execute("BEGIN")
+    rename("new")
+    invalidate_on_commit(name, 1)
+    transaction.set_autocommit(True)
+    assert name(1) == "new"
+
+
+@pytest.mark.parametrize("is_on_commit", [False, True])
+def test_rollback_removes_a_row_that_the_hooks_did_not_see(cache, name, is_on_commit):
+    with contextlib.suppress(RollbackError), transaction.atomic():
+        rename("new")
+        invalidate_on_commit(name, 1) if is_on_commit else name.invalidate(1)
+        in_thread(lambda: until_stored(cache, 1, lambda: cache.get_or_load(1, lambda: "new")))
+        raise RollbackError
+    assert cache.get(1) is None
 
 
 @pytest.mark.parametrize("is_block", [False, True])
-def test_commit_repeats_an_invalidation_that_was_too_early(name, is_block):
+def test_commit_repeats_an_invalidation_that_was_too_early(cache, name, is_block):
     with transaction.atomic():
         with name.changing(1) if is_block else contextlib.nullcontext():
             rename("new")
         None if is_block else name.invalidate(1)
-        assert in_thread(lambda: name(1)) == "old"
+        assert in_thread(lambda: until_stored(cache, 1, lambda: name(1))) == "old"
     assert name(1) == "new"
 
 

@@ -571,8 +571,8 @@ def test_replica_is_copied_only_with_repeats(near, redis_url, caplog, published)
             caches["replica"].set("k", "old")
             published.clear()
             caches["default"].set("k", "new")
-            # One for each near cache, and the announcement.
-            assert len(published) == 2 + is_repeated
+            # One for each near cache.
+            assert len(published) == 2
             assert caches["default"].get("k") == "old"
             assert is_copied(caches["default"], "k") == is_repeated
     assert "reads from replicas; set REPEAT_AFTER" in caplog.text

@@ -261,7 +261,7 @@ def test_unknown_wrapper_keeps_the_released_hits_with_a_session_per_call(
         lambda: user.invalidate(42),
         lambda: cache.invalidate_tag("user:42"),
         # Like any other peer, this publishes only the key.
-        lambda: cache._table.store.invalidate_keys([key], False),
+        lambda: cache._table.store.invalidate([key], None, False),
     ):
         assert len({id(it) for it in [user(object(), 42) for _ in range(5)]}) == 1
         assert cache.get(key) == [42]
@@ -622,7 +622,7 @@ def test_grace_serves_an_expired_value_until_it_is_invalidated(
         function()
 
 
-@pytest.mark.parametrize("delay", [0.1, 60])
+@pytest.mark.parametrize("delay", [0, timedelta(0), 0.1, 60])
 def test_repeat_after_accepts_its_limits(new_cache, delay):
     assert new_cache(repeat_after=delay).get_or_load(1, int) == 0
 
@@ -639,6 +639,7 @@ def test_grace_ends(new_cache):
         ({"grace": 0}, "grace must be positive"),
         ({"grace": 1, "max_staleness": 1}, "remove one"),
         ({"repeat_after": 0.01}, "from 0.1 to 60"),
+        ({"repeat_after": -1}, "repeat_after must be"),
         ({"repeat_after": 61}, "from 0.1 to 60"),
     ],
 )

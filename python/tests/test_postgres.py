@@ -19,7 +19,14 @@ import weft_mesh as weft
 from apps.postgres.checker import Exchange, WrongReadError, check
 from apps.postgres.client import SERVICES, SURVIVORS, VICTIM, Client, gunicorn
 from apps.postgres.database import primary_and_standby
-from apps.postgres.protocol import DELAYS_S, ISOLATION_LEVELS, READ_COMMITTED, Key, Request
+from apps.postgres.protocol import (
+    DELAYS_S,
+    ISOLATION_LEVELS,
+    NO_REPEAT,
+    READ_COMMITTED,
+    Key,
+    Request,
+)
 from support import eventually
 from weft_mesh.sqlalchemy import invalidate_on_commit
 
@@ -87,7 +94,7 @@ def ports(service, database, tmp_path_factory):
 def client(ports, database, tmp_path):
     client = Client(ports, database, tmp_path)
     # Every worker joins, and opens its caches.
-    client.fill([client.new_key(delay_s) for delay_s in [None, *DELAYS_S]])
+    client.fill([client.new_key(delay_s) for delay_s in [NO_REPEAT, *DELAYS_S]])
     yield client
     print(dict(check(client.history, functools.cache(database.committed))))
 
@@ -205,7 +212,7 @@ def random_request(rng, keys, values):
 def test_concurrent_transactions_leave_nothing_stale(client, database):
     def run_round(delay_s):
         rng, values = random.Random(1), itertools.count(1)
-        kinds = [(None, "primary"), (delay_s, "primary"), (delay_s, "standby")]
+        kinds = [(NO_REPEAT, "primary"), (delay_s, "primary"), (delay_s, "standby")]
         keys = [client.new_key(*kind) for kind in kinds * 6]
         # The clients move through the keys together, so each key's last write races with reads.
         starts = [it * (len(keys) - 2) // REQUESTS_PER_CLIENT for it in range(REQUESTS_PER_CLIENT)]
@@ -245,7 +252,7 @@ def test_concurrent_transactions_leave_nothing_stale(client, database):
 
 
 def check_repair(client, database, written_at, key, control):
-    """Checks that `key` becomes fresh, while `control` stays stale without `repeat_after`."""
+    """Checks that `key` becomes fresh, while `control` stays stale without repeats."""
     if key.server == "standby":
         database.wait_for_standby()
     lag_s = time.monotonic() - written_at
@@ -255,9 +262,9 @@ def check_repair(client, database, written_at, key, control):
     require(len(stale) == 2 * len(SURVIVORS), "the control is not stale in both functions")
 
 
-def test_lagging_standby_leaves_stale_values_only_without_repeat_after(client, database):
+def test_lagging_standby_leaves_stale_values_only_without_repeats(client, database):
     def run_round(delay_s):
-        keys = [client.new_key(it, "standby") for it in (delay_s, None)]
+        keys = [client.new_key(it, "standby") for it in (delay_s, NO_REPEAT)]
         with without_clears(client, delay_s):
             client.fill(keys)
             with database.paused_standby():
@@ -269,18 +276,17 @@ def test_lagging_standby_leaves_stale_values_only_without_repeat_after(client, d
 
 
 @each_isolation
-def test_killed_writer_leaves_stale_values_only_without_repeat_after(client, database, isolation):
-    def run_round(delay_s):
-        keys, gate = [client.new_key(it) for it in (delay_s, None)], client.new_gate()
-        request = Request(change(keys), isolation, "kill", gate)
-        with without_clears(client, delay_s):
-            client.fill(keys)
-            written_at = time.monotonic()
+def test_killed_writer_leaves_no_stale_value(client, database, isolation):
+    def run_round(_delay_s):
+        key, gate = client.new_key(), client.new_gate()
+        request = Request(change([key]), isolation, "kill", gate)
+        with without_clears(client, NO_REPEAT):
+            client.fill([key])
             with client.paused(VICTIM, request, gate) as future:
-                client.fill(keys, SURVIVORS, since=written_at)
+                assert client.stale([key], SURVIVORS) == []
             assert future.result().outcome == "killed"
-            assert database.committed(keys[0].id) == [0, 1]
-            check_repair(client, database, written_at, *keys)
+            assert database.committed(key.id) == [0, 1]
+            client.wait_until_fresh([key])
 
     run_until_conclusive(run_round)
 
@@ -288,7 +294,7 @@ def test_killed_writer_leaves_stale_values_only_without_repeat_after(client, dat
 def test_commit_that_lands_after_its_error_is_invalidated(client, database, service):
     def run_round(fault, _delay_s):
         key, gate = client.new_key(), client.new_gate()
-        with without_clears(client, None):
+        with without_clears(client, NO_REPEAT):
             client.fill([key])
             with database.stalled_commits():
                 with client.paused(0, Request(change([key]), READ_COMMITTED, fault, gate), gate):
@@ -303,7 +309,7 @@ def test_commit_that_lands_after_its_error_is_invalidated(client, database, serv
         run_until_conclusive(functools.partial(run_round, fault))
 
 
-KEY = Key(1, None, "primary")
+KEY = Key(1, NO_REPEAT, "primary")
 
 
 @pytest.mark.parametrize(

@@ -13,11 +13,12 @@ from unittest.mock import NonCallableMock
 
 import pytest
 from sqlalchemy import create_engine, event, select, text, update
+from sqlalchemy.exc import OperationalError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session
 
 import weft_mesh as weft
-from support import eventually, worker
+from support import eventually, until_stored, worker
 from weft_mesh.sqlalchemy import invalidate_on_commit
 
 
@@ -79,6 +80,7 @@ def test_writer_alone_sees_its_write_until_the_commit(
 ):
     scoped = scoped_session(lambda: Session(engine))
     db = {"session": scoped, "scoped": lambda: scoped, "connection": engine.connect}[kind]()
+    assert other() == "old"
     with contextlib.closing(db):
         invalidate_on_commit(db, name, 1) if is_early else None
         with db.begin_nested():
@@ -318,13 +320,69 @@ def test_loader_can_commit_a_transaction_of_its_own(cache, engine):
     assert cache.get_or_load(1, create) == cache.get(1) == 1
 
 
-def test_session_in_an_outer_transaction_invalidates_at_its_commit(engine, name, other):
+def test_session_in_an_outer_transaction_invalidates_at_its_commit(cache, engine, name, other):
     with engine.begin() as connection:
         with Session(connection) as session, session.begin():
             invalidate_on_commit(session, name, 1)
             session.get(User, 1).name = "new"
-        assert other() == "old"
+        assert contextvars.Context().run(until_stored, cache, 1, other) == "old"
     assert other() == "new"
+
+
+@pytest.mark.parametrize("end", ["rollback", "close"])
+@pytest.mark.parametrize("kind", ["session", "connection"])
+def test_rollback_invalidates_nothing(cache, engine, name, other, published, kind, end):
+    assert other() == "old"
+    with Session(engine) if kind == "session" else engine.connect() as db:
+        db.execute(RENAME)
+        with db.begin_nested():
+            invalidate_on_commit(db, name, 1)
+        getattr(db, end)()
+    assert (cache.get(1), published) == ("old", [])
+
+
+def test_refused_connection_invalidates_nothing(cache, published, tmp_path):
+    unreachable = create_engine(f"sqlite:///{tmp_path}/missing/db")
+
+    def write():
+        with Session(unreachable) as session, session.begin():
+            invalidate_on_commit(session, cache, 1)
+            session.execute(RENAME)
+
+    with pytest.raises(OperationalError):
+        write()
+    assert published == []
+
+
+def test_commit_without_a_connection_invalidates(cache, published):
+    with Session() as session, session.begin():
+        invalidate_on_commit(session, cache, 1)
+        assert published == []
+    assert published == ["1"]
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+@pytest.mark.parametrize("kind", ["session", "connection"])
+@pytest.mark.parametrize(
+    "options", [{"isolation_level": "AUTOCOMMIT"}, {"connect_args": {"isolation_level": None}}]
+)
+def test_rollback_in_autocommit_mode_invalidates(
+    engine, name, other, published, options, kind, is_early
+):
+    autocommit = create_engine(engine.url, **options)
+    with Session(autocommit) if kind == "session" else autocommit.connect() as db:
+        db.begin()
+        invalidate_on_commit(db, name, 1) if is_early else None
+        assert other() == "old"
+        db.execute(RENAME)
+        if not is_early:
+            invalidate_on_commit(db, name, 1)
+            assert other() == "new"
+        published.clear()
+        db.rollback()
+        assert "1" in published
+    assert other() == "new"
+    autocommit.dispose()
 
 
 def test_commit_keeps_the_order_and_precedes_listeners(cache, engine, published):

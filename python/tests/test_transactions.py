@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import functools
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,7 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 import weft_mesh as weft
-from support import TIMEOUT_S, eventually
+from support import TIMEOUT_S, eventually, until_stored
 from weft_mesh import _transactions
 from weft_mesh._orm.sql import may_write, routines_in
 
@@ -29,17 +30,19 @@ def read(cache):
 
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("form", ["function", "keys", "tag"])
-def test_changing_invalidates_twice_and_bypasses_every_cache(cache, new_cache, read, form, fails):
+def test_changing_invalidates_at_its_end_and_bypasses_every_cache(
+    cache, new_cache, read, form, fails
+):
     blocks = {
         "function": read.changing(1),
         "keys": cache.changing(2, 1),
         "tag": cache.changing(tag="tag:1"),
     }
     other = new_cache()
-    read(1, "oldest"), other.get_or_load(1, lambda: "old")
+    read(1, "old"), other.get_or_load(1, lambda: "old")
     with contextlib.suppress(KeyError), blocks[form]:
         assert read(1, "mine") == other.get_or_load(1, lambda: "mine") == "mine"
-        assert elsewhere(read, 1, "old") == elsewhere(read, 1, "miss") == "old"
+        assert elsewhere(read, 1, "miss") == "old"
         assert read(1, "mine") == "mine"
         if fails:
             raise KeyError
@@ -96,7 +99,7 @@ def test_transaction_with_too_many_changes_empties_their_caches(cache, read, mon
     with cache.changing(0):
         for key in range(10):
             cache.invalidate(key)
-            elsewhere(read, key, "old")
+            elsewhere(until_stored, cache, key, functools.partial(read, key, "old"))
         assert len(_transactions.entered()[0].pending) <= 3
     assert [cache.get(key) for key in range(10)] == [None] * 10
 

@@ -13,7 +13,7 @@ Each process joins the mesh when it first uses a cache. One host needs no settin
 need `WEFT_SEED` and `WEFT_KEY_FILE`. Values never leave their process.
 """
 
-from ._blocks import snapshot
+from ._blocks import Write, snapshot
 from ._cache import Cache
 from ._cached import Cached
 from ._counts import FunctionStats, Stats
@@ -27,6 +27,7 @@ __all__ = [
     "MeshError",
     "Stats",
     "Status",
+    "Write",
     "__version__",
     "close",
     "configure",

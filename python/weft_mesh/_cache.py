@@ -5,12 +5,12 @@ from pathlib import Path
 from typing import Any, ParamSpec, TypeVar, overload
 
 from . import _orm, _peer, _project, _settings, _transactions
-from ._blocks import Block
+from ._blocks import Changing
 from ._cached import Cached, KeyFunction
 from ._counts import Stats
 from ._keys import TAGS_MAX, Key, check_key, describe, key_text, tag_text
-from ._loads import Miss, Producer
-from ._native import simple_text
+from ._loads import Miss, Producer, Tags
+from ._native import names_tags, simple_text
 from ._settings import Duration
 from ._table import ANY_OWNER, Change, Options, Table, tables
 from ._values import MISSING
@@ -35,7 +35,7 @@ class Cache:
         name: The namespace, of 1 to 64 ASCII characters without spaces.
         capacity: The maximum number of entries in each process.
         ttl: The seconds for which an entry is served, or None for no limit. It bounds the effect of
-            a process that is killed between a write and its invalidation.
+            a write that invalidates nothing.
         max_staleness: Makes reads miss, unless the value is younger than this many seconds or the
             process has provably applied all older invalidations.
         copy: Whether each hit returns its own copy. By default, only HTTP responses and the objects
@@ -43,8 +43,9 @@ class Cache:
             paginator's page. Callers share other values, which gives the fastest hits, and must not
             change them.
         repeat_after: The seconds, from 0.1 to 60, after which this process applies each
-            invalidation again. That removes old values from a lagging replica, and those that a
-            writer leaves if it is killed inside `changing` or after `invalidate_on_commit`.
+            invalidation again, or 0 for never. That removes old values from a lagging replica.
+            None means 5 s, and drops the repeats beyond about 400,000 keys in that time. A given
+            delay empties the cache instead, and also once after the process has joined.
         grace: The seconds after its expiry for which an entry is returned if its load raises an
             exception, with a logged warning. An invalidated entry never is. It cannot be combined
             with `max_staleness`.
@@ -138,22 +139,27 @@ class Cache:
         """Returns the cached value, or calls `loader` and caches its result.
 
         Concurrent calls share one load. A result that an invalidation has overtaken is returned,
-        but not stored.
+        but not stored. A call with tags never gets a value that was loaded without any, so it
+        loads that key again.
         """
-        text, variant = (it, 0) if (it := simple_text(key)) else describe("key", key)
-        value: R = self._table.store.get(text, variant, MISSING, (loader,))
+        text, variant = simple_text(key), 0
+        if not text:
+            text, variant = describe("key", key)
+        value: R = self._table.store.get_with_tags(text, variant, MISSING, (loader,), tags)
         if value is MISSING:
-            value = Miss(self._producer, text, variant, _tag_texts(tags)).load(loader)
+            value = Miss(self._producer, text, variant, _tags_of(tags)).load(loader)
         return value
 
     async def get_or_load_async(
         self, key: Key, loader: Callable[[], Awaitable[R]], *, tags: Iterable[Key] = ()
     ) -> R:
         """Like `get_or_load`. Cancelling one caller does not affect the others."""
-        text, variant = (it, 0) if (it := simple_text(key)) else describe("key", key)
-        value: R = self._table.store.get(text, variant, MISSING, (loader,))
+        text, variant = simple_text(key), 0
+        if not text:
+            text, variant = describe("key", key)
+        value: R = self._table.store.get_with_tags(text, variant, MISSING, (loader,), tags)
         if value is MISSING:
-            value = await Miss(self._producer, text, variant, _tag_texts(tags)).load_async(loader)
+            value = await Miss(self._producer, text, variant, _tags_of(tags)).load_async(loader)
         return value
 
     def invalidate(self, key: Key, /, *more: Key) -> None:
@@ -168,7 +174,7 @@ class Cache:
         wait until it catches up. A new process first waits up to three seconds to join. Under
         gevent, these waits let other greenlets run.
 
-        In a transaction that has written, the invalidation is repeated at the transaction's end.
+        In a transaction, the invalidation is repeated after the commit.
         Beyond 10,000 invalidations, the transaction empties their caches instead.
 
         Raises MeshError if this process cannot start its peer.
@@ -195,19 +201,21 @@ class Cache:
         """Like `clear`, without blocking the event loop."""
         await _transactions.invalidate_async(Change(self._table))
 
-    def changing(self, /, *keys: Key, tag: Key = MISSING) -> Block:
-        """Invalidates keys or a tag before and after a block that writes and commits.
+    def changing(self, /, *keys: Key, tag: Key = MISSING) -> Changing:
+        """Invalidates keys or a tag after a block that writes and commits.
 
             with users.changing(42):   # or `async with`
                 db.execute("UPDATE ...")
                 db.commit()
 
-        Calls inside the block bypass every cache. With `repeat_after`, no old value remains even
-        if the process is killed. After an exception, the commit may still happen, so the
-        invalidation is also repeated for 36 seconds. To avoid that for a statement that the
-        database has rejected, catch its error inside the block.
+        Calls inside the block bypass every cache, and other callers keep their hits. Before it
+        begins, the block waits up to a second until another process has its intent, so no old value
+        remains even if this one is killed.
+
+        After an exception, the commit may still happen, so the invalidation is repeated for 36
+        seconds. If nothing has changed, `Write.cancel` avoids any invalidation.
         """
-        return Block(change_of(self, keys, {} if tag is MISSING else {"tag": tag}))
+        return Changing(change_of(self, keys, {} if tag is MISSING else {"tag": tag}))
 
     def stats(self) -> Stats:
         """Returns this process's statistics, which include the calls of the cache's functions."""
@@ -250,9 +258,7 @@ def options_of(
         raise ValueError(f"capacity must be from 1 to {_CAPACITY_MAX}, not {capacity}")
     if not isinstance(copy, bool | None):
         raise TypeError(f"copy must be True or False, not {copy!r}")
-    delay = _optional_duration("repeat_after", repeat_after)
-    if delay is not None and not _REPEAT_AFTER_MIN_S <= delay <= _REPEAT_AFTER_MAX_S:
-        raise ValueError(f"repeat_after must be from 0.1 to 60 seconds, not {repeat_after!r}")
+    delay = _delay_of(repeat_after)
     if grace is not None and max_staleness is not None:
         raise ValueError("grace would serve values beyond max_staleness; remove one of them")
     return Options(
@@ -265,7 +271,9 @@ def options_of(
     )
 
 
-def table_of(name: str, options: Options, project: Path, module: str) -> Table:
+def table_of(
+    name: str, options: Options, project: Path, module: str, *, has_default_repeat: bool = True
+) -> Table:
     """Returns this process's table of that name, and creates it for `module` if necessary."""
     try:
         _settings.name(name)
@@ -273,7 +281,7 @@ def table_of(name: str, options: Options, project: Path, module: str) -> Table:
         raise type(error)(f"invalid cache name: {error}") from None
     _peer.add_project(project, f"{module} {name}")
     table = tables.get(name) or tables.setdefault(
-        name, Table(name, options, _transactions.has_written)
+        name, Table(name, options, _transactions.has_written, has_default_repeat=has_default_repeat)
     )
     _orm.install()
     for setting, value in options._asdict().items():
@@ -293,8 +301,17 @@ def _listed(tags: Iterable[R]) -> list[R]:
     return listed
 
 
-def _tag_texts(tags: Iterable[Key]) -> list[str]:
-    return [tag_text(tag) for tag in _listed(tags)]
+def _tags_of(tags: Iterable[Key]) -> Tags:
+    return Tags([tag_text(tag) for tag in _listed(tags)], is_named=names_tags(tags))
+
+
+def _delay_of(repeat_after: Duration | None) -> float | None:
+    if repeat_after is None:
+        return None
+    delay = _settings.duration("repeat_after", repeat_after, allows_zero=True)
+    if delay and not _REPEAT_AFTER_MIN_S <= delay <= _REPEAT_AFTER_MAX_S:
+        raise ValueError(f"repeat_after must be from 0.1 to 60 seconds, or 0, not {repeat_after!r}")
+    return delay
 
 
 def _optional_duration(label: str, value: Duration | None) -> float | None:

@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from . import _counts, _moved_keys, _native, _orm, _signatures, _templates, _transactions
-from ._blocks import Block
+from ._blocks import Changing
 from ._counts import Counts, FunctionStats
 from ._keys import TAGS_MAX, Key, alias, check_key, has_key_type
-from ._loads import Call, Miss, Producer
+from ._loads import Call, Miss, Producer, Tags
 from ._moved_keys import MovedKeys, had_other_texts
 from ._table import Change, Table, sequence, warn_once
 from ._templates import Template
@@ -207,9 +207,9 @@ class Cached(_native.Function, Generic[P, R]):
         """Like `invalidate`, without blocking the event loop."""
         await _transactions.invalidate_async(self._change(*args, **kwargs))
 
-    def changing(self, /, *args: object, **kwargs: object) -> Block:
-        """Invalidates the result for these arguments around a block. See `Cache.changing`."""
-        return Block(self._change(*args, **kwargs))
+    def changing(self, /, *args: object, **kwargs: object) -> Changing:
+        """Invalidates the result for these arguments after a block. See `Cache.changing`."""
+        return Changing(self._change(*args, **kwargs))
 
     def stats(self) -> FunctionStats:
         """Returns the outcomes of this function's calls in this process."""
@@ -344,7 +344,7 @@ class Cached(_native.Function, Generic[P, R]):
         # The library warns of a cache that invalidates tags, and has only values without any.
         tags = tags[:TAGS_MAX] or ([alias(key)] if self._table.has_aliases else [])
         call = Call(args, kwargs, None if self._key_function else self._is_in_key)
-        return Miss(self._producer, key, owner, tags, call)
+        return Miss(self._producer, key, owner, Tags(tags, is_named=bool(self._tags)), call)
 
     def _shifted_tags(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str) -> list[str]:
         """Returns the tags that invalidate a call, however a wrapper has moved its arguments."""

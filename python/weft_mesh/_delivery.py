@@ -1,11 +1,11 @@
-"""Waits until a peer has joined, and until other processes have its invalidations."""
+"""Waits until a peer has joined, and until other processes have its invalidations and intents."""
 
 import logging
 from dataclasses import dataclass, field
 from typing import Any
 
 from . import _native
-from ._native import MeshError, Peer, monotonic
+from ._native import Guard, MeshError, Peer, monotonic
 from ._splits import Detector
 from ._waits import Wait, finish, until, until_time
 
@@ -55,12 +55,15 @@ def join(peer: Peer, deadline: float) -> Wait[bool]:
     return not peer.problem
 
 
-def hand_over(peer: Peer) -> Wait[None]:
-    """Waits for this host's processes, and for at least one anywhere, or logs why none responds."""
+def hand_over(peer: Peer, guard: Guard | None) -> Wait[None]:
+    """Waits for this host's processes, and for at least one anywhere, or logs why none responds.
+
+    For the intent of a guard, any one process is enough.
+    """
     state: PeerState = peer.state
     has_joined = yield from join(peer, state.started_at + _JOIN_WAIT_S)
     deadline, problem = monotonic() + _HANDOVER_WAIT_S, None
-    if not (yield from _confirm_siblings(peer)):
+    if not (yield from _confirm_intent(guard) if guard else _confirm_siblings(peer)):
         problem = yield from _confirm(peer, deadline, by_all=False)
     if state.is_closed:
         # `close` delivers the invalidations, or reports their loss.
@@ -72,7 +75,9 @@ def hand_over(peer: Peer) -> Wait[None]:
         probe.poll()
         state.silence = (problem, probe)
     problem = problem or (None if has_joined else peer.problem)
-    state.has_unconfirmed = problem is not None
+    # An intent overtakes queued invalidations, so its delivery does not confirm them.
+    if not guard:
+        state.has_unconfirmed = problem is not None
     now = monotonic()
     if problem and (state.warned_at is None or now >= state.warned_at + _WARNING_INTERVAL_S):
         state.warned_at = now
@@ -89,6 +94,22 @@ def flush(peer: Peer, deadline: float) -> Wait[None]:
     if problem := peer.problem or (yield from _confirm(peer, deadline, by_all=True)):
         raise MeshError(f"invalidations are not confirmed: {problem}")
     peer.state.has_unconfirmed, peer.state.silence = False, None
+
+
+def _confirm_intent(guard: Guard) -> Wait[bool]:
+    """Returns whether another process has the intent, or none needs it."""
+    peer = guard.peer
+    if _native.running_peer() is not peer or peer.is_alone():
+        return True
+    silence = peer.state.silence
+    if silence and not silence[1].poll():
+        return False
+    ack = guard.acknowledged()
+    # The roster shows an exit long before the library's wait would end.
+    yield from until(
+        lambda: _native.running_peer() is not peer or ack.poll() or peer.is_alone(), ack
+    )
+    return ack.problem is None
 
 
 def _confirm_siblings(peer: Peer) -> Wait[bool]:

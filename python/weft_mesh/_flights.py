@@ -8,6 +8,7 @@ from typing import Any
 
 from . import _native
 from ._reads import Reads
+from ._snapshots import Snapshot
 from ._table import Table
 from ._values import MISSING
 
@@ -28,17 +29,24 @@ _enclosing: ContextVar["Flight | None"] = ContextVar("weft_mesh_load", default=N
 class Flight:
     """One attempt to load a key, which lasts for a `with` block."""
 
+    # Whether its caller names tags.
+    has_tags = False
+    # Whether the result may come from another caller's open write.
+    is_withheld = False
+    # The latest permit, and the snapshot from which it dates.
+    _permit: tuple[Snapshot | None, _native.Reservation | None] | None = None
+
     def __init__(
         self,
         table: Table,
         flights: Flights,
         slot: tuple[str, int, bool],
         arrival: int,
-        own: _native.Reservation,
+        own: _native.Reservations,
         reads: Reads,
     ) -> None:
         self.table, self.flights, self.slot, self.arrival = table, flights, slot, arrival
-        # The reservation from the start of this attempt.
+        # The reservations from the start of this attempt.
         self.own, self.reads = own, reads
         self.thread = threading.get_ident()
         self.enclosing = _enclosing.get()
@@ -62,7 +70,7 @@ class Flight:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        self.is_private |= bool(self.reads.snapshot) or not self.reservation()
+        self.is_private |= bool(self.reads.snapshot) or not self._may_store()
         if isinstance(error, Exception):
             self.error = error
         elif error and (waiters := list(self.wakers)) and self.flights.get(self.slot) is self:
@@ -85,11 +93,17 @@ class Flight:
             self.enclosing = None
 
     def reservation(self) -> _native.Reservation | None:
-        """Returns the permit to store the result, which is as old as any data that it has read."""
-        if self.reads.is_stale or self.reads.has_written():
+        """Returns the permit to store the result, which is as old as any data that it has read.
+
+        An open write counts each new permit as one of its private loads, so waiters take none.
+        """
+        if not self._may_store():
             return None
-        snapshot = self.reads.snapshot
-        return snapshot.reserve(self.table, self.slot[0]) if snapshot else self.own
+        snapshot, key = self.reads.snapshot, self.slot[0]
+        if not (permit := self._permit) or permit[0] is not snapshot:
+            reservation = snapshot.reserve(self.table, key) if snapshot else self.own.of(key)
+            permit = self._permit = (snapshot, reservation)
+        return permit[1]
 
     def withdraw(self) -> None:
         """Keeps further callers from waiting for this flight."""
@@ -127,6 +141,9 @@ class Flight:
                 finally:
                     timer.cancel()
                 event.clear()
+
+    def _may_store(self) -> bool:
+        return not (self.reads.is_stale or self.reads.has_written())
 
     def _pass_on(self, heir: "Flight") -> None:
         heir._start_clock()

@@ -5,7 +5,9 @@ that has waited reads the cache instead of taking the result, because an invalid
 have come between the start of the load and its own. If that read misses, any load that it then
 finds began after its call, so it can take that result. It thus waits for two loads at most.
 
-The result or error of a load in an older transaction reaches others only through the cache.
+The result or error of a load in an older transaction reaches others only through the cache. The
+library *withholds* the first eight results during an open write of their key or tag, which may be
+uncommitted. The waiters then take turns to load, so that a hot key causes no stampede.
 """
 
 import contextlib
@@ -23,6 +25,8 @@ from ._values import MISSING, Copies, encode
 
 # A caller loads for itself after waiting for this many loads that it could not share.
 _PRIVATE_WAITS_MAX = 2
+# The results that one open write withholds. Only overlapping writes make a caller wait for more.
+_WITHHELD_WAITS_MAX = 8
 # The interval between one cache's warnings that it serves expired values.
 _FALLBACK_WARNING_INTERVAL_S = 10.0
 
@@ -45,12 +49,19 @@ class Call(NamedTuple):
     is_in_key: Callable[[tuple[Any, ...], dict[str, Any]], bool] | None
 
 
+class Tags(NamedTuple):
+    """The tags of a result. `is_named` tells the application's tags from a mere alias."""
+
+    texts: Sequence[str]
+    is_named: bool
+
+
 class Miss:
     """One caller's miss of a key. A loader of `get_or_load` has no `call`."""
 
     # Whether any load that the caller finds from now on began after its call.
     _has_waited = False
-    _private_waits = 0
+    _private_waits = _withheld_waits = 0
     # Whether its transaction has written. It still loads, since the result may be independent.
     _is_writer = False
     # How the call will be counted. A lookup counts its own hit.
@@ -61,11 +72,13 @@ class Miss:
         producer: Producer,
         key: str,
         owner: int,
-        tags: Sequence[str],
+        tags: Tags,
         call: Call | None = None,
     ) -> None:
         self._producer, self._table, self._call = producer, producer.table, call
         self._key, self._owner, self._tags = check_key(key), owner, tags
+        # A function accepts only its own results, which all have its tags.
+        self._needs_tags = tags.is_named and call is None
         self._arrival = next(sequence)
 
     def load(self, loader: Callable[[], Any]) -> Any:
@@ -144,10 +157,15 @@ class Miss:
         if (flights := self._table.open()) is None:
             self._verdict = ("bypasses", "joining" if _peer.may_cache() else "off")
             return None
-        reservation = self._table.store.reserve(self._key)
+        reservations = self._table.store.reserve_any()
         reads = _reads.Reads(self._inputs, is_keyed=self._is_keyed)
         slot = (self._key, self._owner, reads.has_connection())
-        return Flight(self._table, flights, slot, self._arrival, reservation, reads)
+        flight = Flight(self._table, flights, slot, self._arrival, reservations, reads)
+        flight.has_tags = self._tags.is_named
+        if self._withheld_waits > _WITHHELD_WAITS_MAX:
+            # Counting as a load ends the privacy sooner, so that writes cannot starve the waiters.
+            flight.reservation()
+        return flight
 
     def _board(self, mine: Flight, *, is_async: bool) -> Flight:
         """Returns the flight to wait for, or `mine` if the caller must run the loader."""
@@ -160,7 +178,8 @@ class Miss:
         if flight is mine or self._private_waits >= _PRIVATE_WAITS_MAX:
             return mine
         reservation = flight.reservation()
-        if flight.is_done or not reservation or reservation.is_overtaken():
+        lacks_tags = mine.has_tags and not flight.has_tags
+        if flight.is_done or lacks_tags or not reservation or reservation.is_overtaken():
             mine.flights[mine.slot] = mine
             return mine
         # Recorded first, so that of two loaders that need each other, at least one sees the cycle.
@@ -179,8 +198,11 @@ class Miss:
         if scope := mine.reads.choose_scope(self._table):
             if (found := self._read(self._owner ^ mine.reads.mask)) is not MISSING:
                 scope.use()
-        elif self._table.store.contains(self._key):
+        elif not self._needs_tags and self._table.store.contains(self._key):
             self._table.count_collision()
+        if found is MISSING:
+            # An open write must see the load begin.
+            mine.reservation()
         return found
 
     def _reread(self) -> Any:
@@ -189,7 +211,9 @@ class Miss:
 
     def _read(self, owner: int) -> Any:
         store, counts = self._table.store, self._producer.counts
-        value = store.get_committed(self._key, owner, MISSING, self._args, self._kwargs, counts)
+        value = store.get_committed(
+            self._key, owner, MISSING, self._args, self._kwargs, counts, self._needs_tags
+        )
         if value is not MISSING:
             self._verdict = None
         return value
@@ -218,14 +242,18 @@ class Miss:
             return "value" if stored is MISSING else "error"
         reservation, is_scoped = flight.reservation(), False
         if (scope := reads.scope) and reads.snapshot and reads.snapshot is scope.snapshot:
-            reservation = reads.snapshot.reserve_late(self._table, self._key) or flight.own
+            late = reads.snapshot.reserve_late(self._table, self._key)
+            reservation = late or flight.own.of(self._key)
             owner, is_scoped = owner ^ reads.mask, True
             # Another transaction will replace the entry, which is no fault of the program.
             self._table.count_collision(-1)
-        kind = (type(stored) is Copies, reads.is_independent, is_scoped)
-        if reservation and reservation.fill(stored, owner, self._tags, self._producer.ttl, kind):
+        kind = (type(stored) is Copies, reads.is_independent, is_scoped, not self._tags.is_named)
+        tags, ttl = self._tags.texts, self._producer.ttl
+        is_stored = reservation.fill(stored, owner, tags, ttl, kind) if reservation else False
+        if is_stored:
             return None
-        return "snapshot" if reads.snapshot else "invalidated"
+        flight.is_withheld = is_stored is None
+        return "snapshot" if reads.snapshot and not flight.is_withheld else "invalidated"
 
     def _checked(self, value: object) -> object:
         """Rejects the same values as a fill would, so that errors do not depend on the mesh."""
@@ -237,9 +265,11 @@ class Miss:
         is_newer, self._has_waited = self._has_waited, True
         if not flight.is_done:
             return self._reread()
-        if flight.is_private:
+        if flight.is_withheld:
+            self._withheld_waits += 1
+        elif flight.is_private:
             self._private_waits += 1
-        elif flight.error is not None and (is_newer or not self._tags):
+        elif flight.error is not None and (is_newer or not self._tags.texts):
             raise flight.error
         elif is_newer and (stored := flight.stored) is not MISSING:
             self._verdict = ("hits", None)
@@ -256,7 +286,9 @@ class Miss:
         is_writer = self._is_writer or any(it.has_written for it in _transactions.entered())
         if not table.options.grace or is_writer or table.open() is None:
             return MISSING
-        value = table.store.get_fallback(self._key, self._owner, MISSING, self._args, self._kwargs)
+        value = table.store.get_fallback(
+            self._key, self._owner, MISSING, self._args, self._kwargs, self._needs_tags
+        )
         if value is not MISSING:
             _reads.note_stale_read()
             if (now := _native.monotonic()) >= table.next_warning_at:

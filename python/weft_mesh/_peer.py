@@ -15,7 +15,7 @@ from typing import Any
 
 from . import _counts, _delivery, _native, _project, _rendezvous, _settings, _splits, _waits
 from ._delivery import PeerState as PeerState
-from ._native import MeshError, Peer, monotonic
+from ._native import Guard, MeshError, Peer, monotonic
 from ._settings import Duration
 from ._waits import Wait
 
@@ -264,20 +264,23 @@ def start() -> Peer | str:
     return peer
 
 
-def hand_over(peer: Peer) -> None:
-    """Waits until another process has this one's invalidations, so that no exit can lose them."""
-    _waits.run(_hand_over(peer))
+def hand_over(peer: Peer, guard: Guard | None = None) -> None:
+    """Waits until another process has this one's invalidations, so that no exit can lose them.
+
+    With a guard, it waits for that intent and all earlier ones instead.
+    """
+    _waits.run(_hand_over(peer, guard))
 
 
-async def hand_over_async(peer: Peer) -> None:
+async def hand_over_async(peer: Peer, guard: Guard | None = None) -> None:
     """Like `hand_over`, without blocking the event loop."""
-    await _waits.run_async(_hand_over(peer))
+    await _waits.run_async(_hand_over(peer, guard))
 
 
-def _hand_over(peer: Peer) -> Wait[None]:
-    yield from _delivery.hand_over(peer)
+def _hand_over(peer: Peer, guard: Guard | None) -> Wait[None]:
+    yield from _delivery.hand_over(peer, guard)
     yield from _closed()
-    if is_exiting():
+    if is_exiting() and not guard:
         close()
 
 

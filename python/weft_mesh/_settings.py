@@ -100,14 +100,14 @@ def name(value: object) -> str:
     return text
 
 
-def duration(label: str, value: Duration) -> float:
+def duration(label: str, value: Duration, *, allows_zero: bool = False) -> float:
     """Validates a positive duration, and returns its seconds."""
     seconds: Any = value
     if isinstance(value, getattr(sys.modules.get("datetime"), "timedelta", ())):
         seconds = seconds.total_seconds()
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise TypeError(f"{label} must be a number of seconds or a timedelta, not {value!r}")
-    if not 0 < seconds < float("inf"):
+    if not (0 < seconds < float("inf") or (allows_zero and seconds == 0)):
         raise ValueError(f"{label} must be positive and finite, not {value!r}")
     return float(min(seconds, _DURATION_MAX_S))
 

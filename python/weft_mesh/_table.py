@@ -9,7 +9,7 @@ from . import _counts, _native, _peer
 from ._counts import Counts, Stats
 from ._hedges import Hedges
 from ._keys import alias
-from ._native import MeshError, Peer
+from ._native import Guard, MeshError, Peer
 
 # The owner of values that belong to no decorated function. As a reader, it accepts any value.
 ANY_OWNER = 0
@@ -17,6 +17,9 @@ ANY_OWNER = 0
 _WARNINGS_MAX = 256
 # A few collisions are harmless, so a cache reports them only from this number on.
 _COLLISIONS_MAX = 100
+# A peer of 0.1.3 remembers an intent only for its `repeat_after`. An intent of this age, or of a
+# quarter of that delay, is therefore sent again before the commit.
+INTENT_AGE_MAX_S = 1.0
 
 # Caches live as long as the process.
 tables: dict[str, "Table"] = {}
@@ -25,7 +28,7 @@ sequence = itertools.count(1)
 
 
 class Options(NamedTuple):
-    """The settings of a cache. Durations are in seconds."""
+    """The settings of a cache. Durations are in seconds. `repeat_after=None` is the default."""
 
     capacity: int
     ttl: float | None
@@ -38,8 +41,17 @@ class Options(NamedTuple):
 class Table:
     """A native store, and its connection to the peer."""
 
-    def __init__(self, name: str, options: Options, is_bypassed: Callable[..., bool]) -> None:
+    def __init__(
+        self,
+        name: str,
+        options: Options,
+        is_bypassed: Callable[..., bool],
+        *,
+        has_default_repeat: bool,
+    ) -> None:
         self.name, self.options = name, options
+        if options.repeat_after is None and not has_default_repeat:
+            options = options._replace(repeat_after=0)
         # The calls of the cache's own methods, and those of each function by its name.
         self.counts, self.functions = Counts(), dict[str, Counts]()
         self.store = _native.Store(name, options, is_bypassed, self.counts)
@@ -89,47 +101,94 @@ class Table:
 
 
 class Change:
-    """The invalidation of some keys, of a tag, or else of a whole table."""
+    """The invalidation of some keys, of a tag, or else of a whole table.
 
-    __slots__ = ("keys", "number", "published_at", "table", "tag")
+    While a commit may need it, it has guards. Each tells other processes to publish it if this one
+    dies, and removes the values that were loaded meanwhile when it ends.
+    """
+
+    __slots__ = ("_guards", "_tracker", "held_at", "holders", "keys", "number", "table", "tag")
 
     def __init__(
         self, table: Table, keys: Sequence[str] | None = None, tag: str | None = None
     ) -> None:
         self.table, self.keys, self.tag = table, keys, tag
-        self.number, self.published_at = next(sequence), 0.0
+        self.number, self.held_at = next(sequence), 0.0
+        # The serial numbers of the transactions that share the guards.
+        self.holders: set[int] = set()
+        self._guards: list[Guard] = []
+        # The peer whose guards have seen every load since the change was declared.
+        self._tracker: Peer | None = None
 
     def publish(self, *, is_in_doubt: bool = False) -> Peer:
         """Applies the invalidation here and queues it for the other processes, without waiting.
 
         If its commit is in doubt, the peer publishes it again for the next 36 seconds.
         """
-        if running := _native.running_peer():
-            # Other processes may already cache in a mesh of their own.
-            running.leave_if_lost()
-        while isinstance(peer := _peer.start(), Peer):
-            self.table.attach(peer)
+        while True:
+            peer = self._attach()
             try:
-                self._apply(self.table.store, is_in_doubt)
+                self.table.store.invalidate(self.keys, self.tag, is_in_doubt)
+                for tag in self._aliases():
+                    self.table.store.invalidate(None, tag, is_in_doubt)
             except MeshError:
                 # If the peer has just stopped, its successor publishes the invalidation.
                 if _native.running_peer() is peer:
                     raise
             else:
                 peer.state.has_unconfirmed = True
-                self.published_at = _native.monotonic()
                 return peer
-        raise MeshError(f"cannot invalidate in other processes: {peer}")
 
-    def _apply(self, store: _native.Store, is_in_doubt: bool) -> None:
-        if self.keys is not None:
-            store.invalidate_keys(self.keys, is_in_doubt)
-            for key in self.keys if self.table.has_aliases else ():
-                store.invalidate_tag(alias(key), is_in_doubt)
-        elif self.tag is not None:
-            store.invalidate_tag(self.tag, is_in_doubt)
-        else:
-            store.invalidate_all(is_in_doubt)
+    def hold(self) -> Guard:
+        """Opens the intent of a change that is being declared, and returns its latest guard."""
+        is_first = not self._guards
+        guard = self.renew()
+        if is_first:
+            self._tracker = guard.peer
+        return guard
+
+    def renew(self) -> Guard:
+        """Opens an intent unless the running peer has a recent one, and returns its latest guard.
+
+        Older guards stay, because ending them would cause loads.
+        """
+        guards = self._guards
+        if guards and guards[-1].peer is _native.running_peer() and not self._is_old():
+            return guards[-1]
+        peer, store = self._attach(), self.table.store
+        guards.append(store.guard(peer, self.keys, self.tag))
+        guards.extend(store.guard(peer, None, tag) for tag in self._aliases())
+        self.held_at = _native.monotonic()
+        return guards[-1]
+
+    def release(self, holder: int | None = None) -> None:
+        """Ends the guards with their last holder. Publish first, unless nothing has changed."""
+        self.holders -= {holder}
+        if not self.holders:
+            guards, self._guards = self._guards, []
+            self._tracker = None
+            for guard in guards:
+                guard.cancel()
+
+    def is_tracked(self) -> bool:
+        """Returns whether ending the guards removes every value that may be uncommitted."""
+        return _native.running_peer() in (None, self._tracker)
+
+    def _attach(self) -> Peer:
+        if running := _native.running_peer():
+            # Other processes may already cache in a mesh of their own.
+            running.leave_if_lost()
+        if not isinstance(peer := _peer.start(), Peer):
+            raise MeshError(f"cannot invalidate in other processes: {peer}")
+        self.table.attach(peer)
+        return peer
+
+    def _aliases(self) -> Sequence[str]:
+        return [alias(key) for key in self.keys] if self.keys and self.table.has_aliases else ()
+
+    def _is_old(self) -> bool:
+        age, delay = _native.monotonic() - self.held_at, self.table.options.repeat_after
+        return age >= (min(INTENT_AGE_MAX_S, delay / 4) if delay else INTENT_AGE_MAX_S)
 
 
 @functools.lru_cache(_WARNINGS_MAX)

@@ -1,10 +1,11 @@
 """Keeps the old and the uncommitted data of database transactions out of the caches.
 
 A transaction that has only read may see an old snapshot, so its fills use reservations from its
-start. One that has written bypasses the caches, and publishes its invalidations again at its end.
+start. One that has written bypasses the caches, and publishes its invalidations after its commit.
 One that is *in doubt* has run a query that can write, and its database is asked at a cached call.
 """
 
+import contextlib
 import operator
 import os
 import sys
@@ -15,15 +16,13 @@ from contextvars import ContextVar
 from typing import Protocol
 
 from . import _native, _peer
-from ._native import MeshError, Peer
+from ._native import Guard, MeshError, Peer
 from ._snapshots import Snapshot
 from ._table import Change, sequence, warn_once
 
 PLAIN_TYPES = frozenset({type(None), bool, bytes, dict, float, int, list, str, tuple})
 # The invalidations that one transaction keeps. Beyond this, it empties their caches instead.
 PENDING_MAX = 10_000
-# An invalidation of this age, or of a quarter of `repeat_after`, is announced again at the commit.
-ANNOUNCEMENT_AGE_MAX_S = 1.0
 # An outer function can be reloaded from an inner one whose change comes later. Each round of a
 # transaction's changes therefore makes one more level of nesting fresh, whatever their order.
 _ROUNDS_MAX = 4
@@ -34,8 +33,8 @@ _IS_OPEN = operator.attrgetter("is_open")
 # The levels of doubt. Either is settled before a fill, and the second also before a hit.
 ABOUT_UNSEEN, ABOUT_ROUTINE = 1, 2
 
-# Waits until another process has the peer's invalidations.
-Wait = Callable[[Peer], None]
+# Waits until another process has a guard's intent.
+Wait = Callable[[Peer, Guard], None]
 
 # Each takes an argument of a call, and calls `use` on any transaction that it belongs to.
 argument_hooks: list[Callable[[object], None]] = []
@@ -68,6 +67,8 @@ class Transaction:
 
     is_open, has_written, has_connection = True, False, True
     doubt = 0
+    # Whether some of its writes could outlast a rollback.
+    may_have_committed = False
     # Whether the database has refused a probe, so that no query can read the transaction's writes.
     is_aborted = False
     # Whether only a coroutine can use its connection.
@@ -145,37 +146,74 @@ class Transaction:
             load.add([self], self.snapshot)
 
     def defer(self, changes: Iterable[Change]) -> None:
-        """Publishes the changes again when the transaction ends."""
-        self.pending.update(changes)
+        """Publishes the changes after the commit."""
+        added, replaced = set(changes) - self.pending, set[Change]()
+        self.pending.update(added)
         if len(self.pending) > PENDING_MAX:
-            affected = {change.table for change in self.pending.copy()}
+            replaced = self.pending
+            affected = {change.table for change in replaced.copy()}
             # With one round per cache, each is emptied after those that its loaders read.
-            self.pending = {Change(table) for _ in affected for table in affected}
+            added = {Change(table) for _ in affected for table in affected}
+            self.pending = added.copy()
+        for change in added:
+            change.holders.add(self.serial)
+            # A block can commit at any time. Its end reports the error.
+            if self.is_block:
+                with contextlib.suppress(MeshError):
+                    change.hold()
+        for change in replaced:
+            change.release(self.serial)
+
+    def release(self) -> None:
+        """Gives up the changes, which have been published, undone or passed on."""
+        changes, self.pending = self.pending, set()
+        for change in changes:
+            change.release(self.serial)
+
+    def succeed(self, last: "Transaction") -> None:
+        """Takes over the changes that were made for this transaction before it began."""
+        last.is_open = False
+        if last.pending:
+            self.defer(last.pending)
+            last.release()
 
     def commit(self, commit: Callable[[], object], wait: Wait, violation: type[Exception]) -> None:
-        """Calls `commit`. Other processes get the changes first, in case this one dies.
+        """Calls `commit`. Another process gets the intents first, in case this one dies.
 
         `violation` is the ORM's exception for a constraint. Its other ones wrap the driver's.
         """
-        if self.pending:
-            is_old = any(map(_is_old, self.pending.copy()))
-            if peer := self.publish() if is_old else _native.running_peer():
-                wait(peer)
+        if self.pending and (guard := self._renew()):
+            wait(guard.peer, guard)
+        had_committed, self.may_have_committed = self.may_have_committed, True
         try:
             commit()
         except BaseException as error:
             state = getattr(error.__cause__, "sqlstate", getattr(error.__cause__, "pgcode", None))
-            if not (isinstance(error, violation) or state in _ROLLBACK_STATES):
+            if isinstance(error, violation) or state in _ROLLBACK_STATES:
+                self.may_have_committed = had_committed
+            else:
                 # The database may still commit.
                 self.publish(is_in_doubt=True)
             raise
         self.doubt = 0
 
-    def end(self) -> Peer | None:
-        """Publishes the changes. Returns the peer if the caller must wait for their delivery."""
+    def end(self, *, is_rolled_back: bool = False) -> Peer | None:
+        """Publishes the changes, unless a rollback has undone the writes behind them.
+
+        Returns the peer if the caller must wait for their delivery.
+        """
         self.is_open, self._writer = False, None
+        if not self.pending:
+            return None
+        if is_rolled_back and not self.may_have_committed:
+            may_be_cached = self.has_written or self.doubt
+            for change in self.pending.copy():
+                # Without a guard, only an invalidation removes the uncommitted rows.
+                if change.is_tracked() or not may_be_cached:
+                    self.pending.discard(change)
+                    change.release(self.serial)
         try:
-            return self.publish() if self.pending else None
+            return self.publish()
         except BaseException:
             # A timeout's signal handler can interrupt the first attempt.
             self.publish()
@@ -189,9 +227,21 @@ class Transaction:
             for change in changes * min(count, _ROUNDS_MAX):
                 peer = change.publish(is_in_doubt=is_in_doubt)
         except MeshError as error:
-            # An exception would skip the application's callbacks, and could not undo the commit.
-            _peer.logger.error("caches may keep old values after a transaction: %s", error)
+            _log_failure(error)
+        else:
+            if not self.is_open:
+                self.release()
         return peer
+
+    def _renew(self) -> Guard | None:
+        """Makes every intent current, and returns the guard that was opened last."""
+        changes = self.pending.copy()
+        try:
+            guards = {change: change.renew() for change in changes}
+            return guards[max(changes, key=lambda change: change.held_at)]
+        except MeshError as error:
+            _log_failure(error)
+            return None
 
 
 def entered() -> list[Transaction]:
@@ -268,7 +318,7 @@ def defer(change: Change) -> None:
 
 
 def publish(change: Change) -> Peer:
-    """Publishes a change now, and again after the caller's uncommitted writes, without waiting."""
+    """Publishes a change now, and again if the caller's transactions commit, without waiting."""
     defer(change)
     return change.publish()
 
@@ -289,6 +339,6 @@ def _caller() -> tuple[object, ...]:
     return os.getpid(), threading.get_ident(), asyncio and loop and id(asyncio.current_task(loop))
 
 
-def _is_old(change: Change) -> bool:
-    age, delay = _native.monotonic() - change.published_at, change.table.options.repeat_after
-    return age >= ANNOUNCEMENT_AGE_MAX_S or (delay is not None and age >= delay / 4)
+def _log_failure(error: MeshError) -> None:
+    # An exception would skip the application's callbacks, and could not undo the commit.
+    _peer.logger.error("caches may keep old values after a transaction: %s", error)

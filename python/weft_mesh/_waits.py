@@ -54,7 +54,7 @@ def run(wait: Wait[R]) -> R:
         if sleep := _cooperative_sleep():
             sleep(seconds)
         elif pending:
-            pending.wait()
+            pending.wait(_PAUSE_MAX_S)
         else:
             _native.sleep(seconds)
 

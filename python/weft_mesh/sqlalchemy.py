@@ -8,7 +8,7 @@ from sqlalchemy.orm import Session, scoped_session
 from . import _orm, _transactions
 from ._cache import Cache, change_of
 from ._cached import Cached
-from ._orm.sqlalchemy import is_in_transaction, transaction_of, unwrapped, wait
+from ._orm.sqlalchemy import commits_at_once, is_in_transaction, transaction_of, unwrapped, wait
 from ._orm.wrapping import require_hooks
 
 if TYPE_CHECKING:
@@ -29,18 +29,18 @@ def invalidate_on_commit(
     *args: Any,
     **kwargs: Any,
 ) -> None:
-    """Invalidates now, and again when the transaction of a session or connection ends.
+    """Invalidates when the transaction of a session or connection commits.
 
         invalidate_on_commit(session, user, id=42)           # the arguments of `user.invalidate`
         invalidate_on_commit(session, users, 42, 43)         # keys of a Cache
         invalidate_on_commit(session, users, tag="user:42")  # a tag of a Cache
 
-    If no transaction has begun, this applies to the next one. Do not await it for an
-    `AsyncSession`: the commit waits for the other processes, without blocking the event loop.
+    If no transaction has begun, or in autocommit mode, it invalidates at once, and again after the
+    next commit. Do not await it for an `AsyncSession`: the commit waits for the other processes,
+    without blocking the event loop.
 
-    With `repeat_after`, the invalidations take effect even if the process is killed just after the
-    commit. `weft_mesh.django.invalidate_on_commit` describes that, and the repeats after a failed
-    commit, which are the same here.
+    `weft_mesh.django.invalidate_on_commit` describes what follows a rollback, a failed commit or a
+    kill, which is the same here.
 
     Raises TypeError or ValueError for an unusable key, and MeshError like `Cache.invalidate`.
     """
@@ -52,6 +52,10 @@ def invalidate_on_commit(
     transaction.defer([change])
     if is_open := is_in_transaction(owner):
         transaction.use(writes=True)
+    if is_open and not commits_at_once(owner):
+        _transactions.defer(change)
+        change.hold()
+        return
     peer = _transactions.publish(change)
-    if not is_open and owner is given:
+    if owner is given:
         wait(peer)

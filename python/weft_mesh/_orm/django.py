@@ -69,8 +69,9 @@ def is_test_block(block: Atomic) -> bool:
     return getattr(block, _FROM_TEST, False)
 
 
-def _end(connection: BaseDatabaseWrapper) -> None:
-    if (transaction := connection.__dict__.pop(_STATE, None)) and (peer := transaction.end()):
+def _end(connection: BaseDatabaseWrapper, *, is_rolled_back: bool = False) -> None:
+    transaction = connection.__dict__.pop(_STATE, None)
+    if transaction and (peer := transaction.end(is_rolled_back=is_rolled_back)):
         _peer.hand_over(peer)
 
 
@@ -137,7 +138,7 @@ def _commit(connection: BaseDatabaseWrapper, *, original: Method) -> None:
 @around(BaseDatabaseWrapper, "rollback")
 def _roll_back(connection: BaseDatabaseWrapper, *, original: Method) -> None:
     original(connection)
-    _end(connection)
+    _end(connection, is_rolled_back=True)
 
 
 @around(BaseDatabaseWrapper, "close", "set_autocommit")
@@ -151,9 +152,10 @@ def _switch(
         connection.__dict__.pop(_OWN, None)
         if connection.connection and not connection.autocommit:
             transaction_of(connection, reads=False)
-        is_over = connection.autocommit or connection.closed_in_transaction
-        if _STATE in vars(connection) and (is_over or not connection.connection):
-            _end(connection)
+        is_closed = connection.closed_in_transaction or not connection.connection
+        if _STATE in vars(connection) and (is_closed or connection.autocommit):
+            # MySQL and SQLite commit when autocommit is turned on.
+            _end(connection, is_rolled_back=is_closed)
 
 
 # The blocks inside a `TestCase` stand for transactions, but neither change the mode nor commit.

@@ -20,7 +20,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.util import concurrency
 
 from .. import _peer
-from .._native import Peer
+from .._native import Guard, Peer
 from .._snapshots import Snapshot
 from .._transactions import Transaction, argument_hooks, current_load, nearby_hooks
 from . import wrapping
@@ -59,7 +59,7 @@ class OfConnection(Statements):
         super().__init__(snapshot)
         self.owner, dialect = weakref.ref(connection), connection.dialect
         self.is_autocommit, self.database = _is_autocommit(connection), id(dialect)
-        self.is_async = dialect.is_async
+        self.is_async, self.may_have_committed = dialect.is_async, self.is_autocommit
         # Redshift, for example, presents itself as PostgreSQL 8.
         if dialect.name != "postgresql" or (dialect.server_version_info or ()) >= (10,):
             self.vendor = dialect.name
@@ -69,6 +69,16 @@ class OfConnection(Statements):
             return BROKEN
         is_usable = not self.is_async or is_beneath_async()
         return status_of(connection.connection.driver_connection) if is_usable else None
+
+    def check_autocommit(self) -> bool:
+        """Returns whether statements commit at once, also by the driver's own setting."""
+        connection = self.owner()
+        if connection and not (connection.closed or connection.invalidated):
+            # A driver may refuse to answer once its connection is lost.
+            with contextlib.suppress(Exception):
+                driver = connection.connection.driver_connection
+                self.may_have_committed |= _has_autocommit(driver, self.vendor)
+        return self.may_have_committed
 
     async def settle_async(self) -> None:
         if self.is_async:
@@ -123,15 +133,22 @@ def is_in_transaction(owner: Connection | Session) -> bool:
     return owner.in_transaction() and not (isinstance(owner, Connection) and _is_autocommit(owner))
 
 
-def wait(peer: Peer) -> None:
+def commits_at_once(owner: Connection | Session) -> bool:
+    """Returns whether the owner has a connection in autocommit mode."""
+    own = transaction_of(owner)
+    members = own.members if isinstance(own, OfSession) else (own,)
+    return any(map(OfConnection.check_autocommit, members))
+
+
+def wait(peer: Peer, guard: Guard | None = None) -> None:
     """Waits for a delivery. Beneath an `AsyncSession`, this lets the event loop run."""
     if is_beneath_async():
         # Version 2.1 has renamed the function.
         (getattr(concurrency, "await_", None) or concurrency.await_only)(
-            _peer.hand_over_async(peer)
+            _peer.hand_over_async(peer, guard)
         )
     else:
-        _peer.hand_over(peer)
+        _peer.hand_over(peer, guard)
 
 
 def has_old_rows(session: Session) -> bool:
@@ -174,6 +191,17 @@ def use_session(session: Session, tables: str = "") -> None:
     for name in transaction_of(session).foreign_tables if transactions else ():
         if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", tables, re.IGNORECASE):
             FOREIGN.use()
+
+
+def _has_autocommit(driver: Any, vendor: str) -> bool:
+    if getattr(driver, "in_transaction", None) is True:
+        return False
+    if vendor == "sqlite" and driver.isolation_level is None:
+        return True
+    # MySQL's drivers have methods instead of an attribute.
+    if hasattr(driver, "get_autocommit"):
+        return bool(driver.get_autocommit())
+    return getattr(driver, "autocommit", None) is True
 
 
 def _active(owner: Connection | Session) -> list[Transaction]:
@@ -249,8 +277,7 @@ def _begin(root: RootTransaction, connection: Connection, *, original: Method) -
     last = connection.__dict__.get(STATE)
     transaction = connection.__dict__[STATE] = OfConnection(connection, Snapshot())
     if last and last.is_open:
-        transaction.defer(last.pending)
-        last.is_open = False
+        transaction.succeed(last)
     original(root, connection)
 
 
@@ -266,19 +293,24 @@ def _commit(root: RootTransaction, *, original: Method) -> None:
             transaction.defer(own.pending)
             # A session that has several databases needs its changes after each commit.
             if len(own.members) == 1:
-                own.pending.clear()
+                own.release()
     try:
         transaction.commit(lambda: original(root), wait, IntegrityError)
     finally:
-        if not root.is_active and (peer := transaction.end()):
+        # `commit` has recorded whether it may have succeeded.
+        if not root.is_active and (peer := transaction.end(is_rolled_back=True)):
             wait(peer)
 
 
 @around(RootTransaction, "rollback", "close")
 def _roll_back(root: RootTransaction, *, original: Method) -> None:
     transaction = root.connection.__dict__.get(STATE) if root.is_active else None
+    if transaction and (transaction.has_written or transaction.doubt or transaction.pending):
+        sessions = filter(None, (reference() for reference in transaction.sessions))
+        if transaction.pending or any(transaction_of(session).pending for session in sessions):
+            transaction.check_autocommit()
     try:
         original(root)
     finally:
-        if transaction and (peer := transaction.end()):
+        if transaction and (peer := transaction.end(is_rolled_back=True)):
             wait(peer)

@@ -50,8 +50,7 @@ def _begin(session: Session, begun: SessionTransaction) -> None:
         transaction = OfSession(Snapshot())
     session.__dict__[STATE] = transaction
     if last and last.is_open:
-        transaction.defer(last.pending)
-        last.is_open = False
+        transaction.succeed(last)
     # The change of an object can be what begins the transaction.
     if (changed := getattr(session.identity_map, "_modified", ())) or transaction.pending:
         transaction.use(writes=True)
@@ -70,16 +69,24 @@ def _link(session: Session, _begun: SessionTransaction, connection: Connection) 
         own.snapshot, own.number = joined.snapshot, joined.number
 
 
+def _commit(session: Session) -> None:
+    own = session.__dict__.get(STATE)
+    # A savepoint has this event too.
+    if own and own.pending and not session.in_nested_transaction():
+        own.may_have_committed = True
+
+
 def _end(session: Session, ended: SessionTransaction) -> None:
     if ended.parent is not None:
         return
     own = transaction_of(session)
     for joined in own.members:
+        own.may_have_committed |= joined.may_have_committed
         # The session has joined a transaction that the application commits later.
         if joined.is_open:
             joined.sessions = tuple(it for it in joined.sessions if it() is not session)
             joined.defer(own.pending)
-    if peer := own.end():
+    if peer := own.end(is_rolled_back=True):
         wait(peer)
 
 
@@ -180,6 +187,7 @@ if wrapping.is_enabled:
     argument_hooks.append(_use_argument)
     event.listen(Session, "after_transaction_create", _begin)
     event.listen(Session, "after_begin", _link)
+    event.listen(Session, "after_commit", _commit)
     event.listen(Session, "after_transaction_end", _end)
     event.listen(Session, "detached_to_persistent", _adopt)
     event.listen(Session, "transient_to_pending", _change)

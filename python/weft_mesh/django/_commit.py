@@ -1,4 +1,4 @@
-"""Invalidations that are published when a database transaction ends."""
+"""Invalidations that are published when a database transaction commits."""
 
 import weakref
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .. import _peer, _transactions
+from .. import _transactions
 from .._cache import Cache, change_of
 from .._cached import Cached
 from .._orm.django import is_test_block, transaction_of
@@ -17,19 +17,19 @@ from .._table import Change
 def invalidate_on_commit(
     target: Cached[..., Any] | Cache, /, *args: Any, using: str | None = None, **kwargs: Any
 ) -> None:
-    """Invalidates now, and again when the current transaction of the database `using` ends.
+    """Invalidates when the current transaction of the database `using` commits, or else at once.
 
         invalidate_on_commit(user, id=42)           # the arguments of `user.invalidate`
         invalidate_on_commit(users, 42, 43)         # keys of a Cache
         invalidate_on_commit(users, tag="user:42")  # a tag of a Cache
 
     The rest of the transaction bypasses the caches. Its invalidations keep their order, and precede
-    the `on_commit` callbacks. With `repeat_after`, they take effect even if the process is killed
-    just after the commit, because they are also delivered before it: at most a second, and at most
-    a quarter of the delay, before `COMMIT`.
+    the `on_commit` callbacks. They take effect even if the process is killed just after the commit,
+    which first waits up to a second until another process has their intents. A rollback invalidates
+    nothing.
 
-    It also works with autocommit off, and outside a transaction. The transactions that `TestCase`
-    opens are ignored, so tests cache as production code does.
+    It also works with autocommit off. The transactions that `TestCase` opens are ignored, so tests
+    cache as production code does.
 
     A commit that raises or is cancelled may still take effect, so the process then repeats the
     invalidations for 36 seconds. It does not after a constraint violation, or PostgreSQL's
@@ -38,15 +38,15 @@ def invalidate_on_commit(
     Raises TypeError or ValueError for an unusable key, and MeshError like `Cache.invalidate`.
     """
     change = change_of(target, args, kwargs)
-    is_deferred = defer(connections[using or DEFAULT_DB_ALIAS], change)
-    peer = _transactions.publish(change)
-    # A transaction waits once, before its commit.
-    if not is_deferred:
-        _peer.hand_over(peer)
+    if defer(connections[using or DEFAULT_DB_ALIAS], change):
+        _transactions.defer(change)
+        change.hold()
+    else:
+        _transactions.invalidate(change)
 
 
 def defer(connection: BaseDatabaseWrapper, change: Change) -> bool:
-    """Publishes a change when the connection's transaction ends. Returns whether it has one."""
+    """Publishes a change when the connection's transaction commits. Returns whether it has one."""
     require_hooks()
     if any(map(is_test_block, connection.atomic_blocks)):
         # A test case drops its callbacks when it rolls back, unless the test runs them.

@@ -110,7 +110,9 @@ def _shared_table(namespace: str, options: Options) -> Table:
     # `override_settings` hides the module's name.
     name = settings.SETTINGS_MODULE or os.environ.get("DJANGO_SETTINGS_MODULE", "")
     file = getattr(sys.modules.get(name), "__file__", None)
-    return _cache.table_of(namespace, options, _project.of_file(file), name)
+    # A default repeat would not match `REPEAT_AFTER`, which permits copies from replicas.
+    project = _project.of_file(file)
+    return _cache.table_of(namespace, options, project, name, has_default_repeat=False)
 
 
 def _place_of(alias: str) -> str:

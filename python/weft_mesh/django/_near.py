@@ -35,8 +35,9 @@ _Method = TypeVar("_Method", bound=Callable[..., Any])
 
 # These are stored as they are. Any other value is stored as its pickle, which is the only `bytes`.
 _IMMUTABLE = frozenset({type(None), bool, int, float, str})
-# To the table, a copy is not a `Copies`, not independent of transactions, and not scoped to one.
-_PLAIN = (False, False, False)
+# To the table, a copy is not a `Copies`, not independent of transactions, not scoped to one, and
+# has no tags.
+_PLAIN = (False, False, False, True)
 # Keeps the lifetime of a copy without a deadline or TTL within the range of the clock.
 _LIFETIME_MAX_S = 365 * 86_400
 # Deleted to learn whether a store takes writes. It never has a value.
@@ -67,12 +68,13 @@ class NearCache(BaseCache):
     """A cache backend that serves repeated reads of a shared store from process memory.
 
     `LOCATION` is the store's alias in `CACHES`. Writes go to the store, and then invalidate the
-    copies in every process. `TIMEOUT` and `VERSION` default to the store's. The `OPTIONS` are:
+    copies in every process, even if the writer is killed in between. `TIMEOUT` and `VERSION`
+    default to the store's. The `OPTIONS` are:
 
     - `CAPACITY`: the maximum number of copies in each process. 10,000 by default.
     - `TTL`: the seconds for which a copy is served at most, or None. 60 by default. It bounds the
       effect of changes that publish no invalidation, such as direct writes to the store.
-    - `MAX_STALENESS` and `REPEAT_AFTER`: see `Cache`. None by default.
+    - `MAX_STALENESS` and `REPEAT_AFTER`: see `Cache`. Both are off by default.
     - `NAMESPACE`: the name in the mesh. `django.<LOCATION>` by default.
 
     `add` and `incr` are as atomic as the store's. A write also invalidates the other near caches in
@@ -417,21 +419,24 @@ class NearCache(BaseCache):
             _suspects.discard(self._table)
         keys = None if slots is None else list(filter(_fits, slots))
         changes = [Change(table, keys) for table in self._affected_tables] if keys != [] else []
-        if connection := self._connection(for_write=True):
-            for change in changes:
-                defer(connection, change)
-        # The readers' repeats then follow the write, even if this process dies.
-        _publish([change for change in changes if change.table.options.repeat_after])
+        connection = self._connection(for_write=True)
+        # In a transaction, the commit publishes the changes.
+        own = [change for change in changes if not (connection and defer(connection, change))]
+        _hold(changes, waits=bool(own))
+        is_in_doubt = False
         try:
             yield changes
         except BaseException as error:
             # After a timeout, the store may still apply the write. These errors are refusals.
-            if not isinstance(error, TypeError | ValueError):
+            if is_in_doubt := not isinstance(error, TypeError | ValueError):
                 _suspects.add(self._table)
-                _publish(changes, is_in_doubt=True)
             raise
         finally:
-            _publish(changes)
+            peers = [change.publish(is_in_doubt=is_in_doubt) for change in own if changes]
+            for change in own:
+                change.release()
+            if peers:
+                _peer.hand_over(peers[-1])
 
     @functools.cached_property
     def _affected_tables(self) -> Set[Table]:
@@ -458,9 +463,16 @@ def _forward_attributes(backend: type) -> None:
             setattr(NearCache, name, _Forwarded(name))
 
 
-def _publish(changes: list[Change], *, is_in_doubt: bool = False) -> None:
-    if peers := [change.publish(is_in_doubt=is_in_doubt) for change in changes]:
-        _peer.hand_over(peers[-1])
+def _hold(changes: list[Change], *, waits: bool) -> None:
+    """Opens the intents, and waits for their delivery in case this process dies after its write."""
+    try:
+        guards = [change.hold() for change in changes]
+        if waits:
+            _peer.hand_over(guards[-1].peer, guards[-1])
+    except BaseException:
+        for change in changes:
+            change.release()
+        raise
 
 
 def _fits(slot: str) -> bool:

@@ -10,7 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from apps.postgres.checker import Exchange
-from apps.postgres.protocol import Gate, Key, Request
+from apps.postgres.protocol import NO_REPEAT, Gate, Key, Request
 from apps.servers import APPS, GUNICORN_FLAGS, HOST, fetch, supervised, wait_for_port
 from support import eventually, reserve_ports
 
@@ -51,7 +51,7 @@ class Client:
         self._directory, self._numbers = directory, itertools.count()
         self.history = []
 
-    def new_key(self, delay_s=None, server="primary"):
+    def new_key(self, delay_s=NO_REPEAT, server="primary"):
         return Key(next(self._database.unused_ids), delay_s, server)
 
     def new_gate(self):

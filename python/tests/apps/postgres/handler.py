@@ -16,7 +16,7 @@ import traceback
 import psycopg
 
 import weft_mesh as weft
-from apps.postgres.protocol import DELAYS_S, Gate, Key, Request
+from apps.postgres.protocol import DELAYS_S, NO_REPEAT, Gate, Key, Request
 
 PORTS = {"primary": os.environ["PRIMARY_PORT"], "standby": os.environ["STANDBY_PORT"]}
 # The time between reading a value and returning it, in which a write can overtake the load.
@@ -35,7 +35,7 @@ def cached(function):
         delay_s: weft.Cache(f"{function.__name__}-{number}", ttl=None, repeat_after=delay_s).cached(
             key="{key.id}"
         )(function)
-        for number, delay_s in enumerate([None, *DELAYS_S])
+        for number, delay_s in enumerate([NO_REPEAT, *DELAYS_S])
     }
 
 

@@ -25,15 +25,17 @@ from typing import NamedTuple
 from support import eventually
 
 READ_COMMITTED, REPEATABLE_READ = ISOLATION_LEVELS = ["READ COMMITTED", "REPEATABLE READ"]
-# A service has caches with each of these as `repeat_after`, and without the option.
+# A service has caches with each of these as `repeat_after`.
 DELAYS_S = [1.5, 5, 20]
+# It also has some without repeats, which would conceal a missing invalidation.
+NO_REPEAT = 0
 
 
 class Key(NamedTuple):
     """A row, the `repeat_after` of the caches that hold it, and the server that they read."""
 
     id: int
-    delay_s: float | None
+    delay_s: float
     server: str
 
 
