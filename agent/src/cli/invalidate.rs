@@ -9,14 +9,14 @@ use serde::Serialize;
 use weft::Stage;
 use weft::region::Wait;
 
-use super::client::{Client, ClientArgs, list};
+use super::client::{Client, ClientArgs, PostError, check_response, list};
 use super::exit::{self, EXIT_CODES_HELP, Failure, NEGATIVE, USAGE};
 use super::key_list::KeyListArgs;
 use super::op::{self, WaitArgs};
 use super::output::{self, Format};
 use super::{hints, namespace};
 use crate::http::types::{
-    AcksReport, InvalidateRequest, InvalidateResponse, MissingRow, OperationRequest,
+    AcksReport, ErrorBody, InvalidateRequest, InvalidateResponse, MissingRow, OperationRequest,
     OperationResponse, PriorityName, WaitRequest,
 };
 use crate::http::{ACK_TIMEOUT_MAX, BODY_BYTES_MAX, INVALIDATE_KEYS_MAX};
@@ -120,7 +120,7 @@ pub(super) struct InvalidateArgs {
     ///
     /// The agent waits for 80% of --timeout, up to 3 s. --timeout must be at most 5s unless --wait
     /// is also given, and then limits each of the two waits. If fewer peers are live, the command
-    /// fails without publishing.
+    /// still publishes, and then fails.
     #[arg(long, value_name = "PEERS")]
     acked: Option<usize>,
     /// Require the acknowledgements to come from this many zones
@@ -214,6 +214,7 @@ pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
         wildcard: None,
         id: None,
         destinations: BTreeSet::new(),
+        failed_wait: None,
     };
     sender
         .publish(args)
@@ -297,6 +298,8 @@ struct Sender {
     id: Option<String>,
     /// The distinct sets of regions that the requests went to.
     destinations: BTreeSet<BTreeSet<String>>,
+    /// The first failure of a request that published all of its keys. The others are still sent.
+    failed_wait: Option<Failure>,
 }
 
 impl Sender {
@@ -313,7 +316,8 @@ impl Sender {
                 self.add(key.map_err(invalid)?)?;
             }
         }
-        self.flush()
+        self.flush()?;
+        self.failed_wait.take().map_or(Ok(()), Err)
     }
 
     /// Waits for the published invalidations in other regions. Returns `None` if there were none.
@@ -364,12 +368,33 @@ impl Sender {
     fn send(&mut self) -> Result<(), Failure> {
         for namespace in self.namespaces.clone() {
             self.request.namespace = namespace;
-            let response = self.client.post("/v1/invalidate", &self.request)?.read()?;
-            self.record(response);
+            self.post()?;
         }
         let InvalidateRequest { keys, keys_hex, tags, prefixes, patterns, .. } = &mut self.request;
         [keys, keys_hex, tags, prefixes, patterns].into_iter().for_each(Vec::clear);
         self.bytes = 0;
+        Ok(())
+    }
+
+    fn post(&mut self) -> Result<(), Failure> {
+        let response = self.client.post_any("/v1/invalidate", &self.request);
+        let response = response.map_err(|error| match error {
+            PostError::NotSent(failure) => failure,
+            PostError::MaybeSent(Failure { code, message }) => {
+                Failure::new(code, format!("{message}; the request may still take effect"))
+            }
+        })?;
+        let published = response.read::<ErrorBody>().ok().and_then(|error| error.published);
+        match check_response(response) {
+            Ok(response) => self.record(response.read()?),
+            Err(failure) => {
+                self.total.published += published.unwrap_or(0);
+                if published != Some(self.request.text_count() + usize::from(self.request.all)) {
+                    return Err(failure);
+                }
+                self.failed_wait.get_or_insert(failure);
+            }
+        }
         Ok(())
     }
 

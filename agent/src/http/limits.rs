@@ -20,6 +20,13 @@ pub(super) const CACHE_STREAMS_MAX: usize = 512;
 #[cfg(feature = "cli")]
 pub(crate) const CACHE_STREAM_DESCRIPTORS: usize = CACHE_STREAMS_MAX * DESCRIPTORS_PER_CONNECTION;
 
+/// The memory for the intents of all client processes: about 45,000 writes of one key, or one of
+/// 100,000 short keys. A further write is put in doubt at once.
+pub(super) const INTENT_BYTES_MAX: usize = 64 << 20;
+
+/// Maximum length of the ID that a client process chooses. Fits a UUID.
+pub(super) const CLIENT_ID_BYTES_MAX: usize = 64;
+
 /// Maximum number of authenticated requests in flight; further requests get 503. Their connections
 /// cannot be evicted, so some slots must remain for unauthenticated clients such as health checks.
 pub(super) const AUTHENTICATED_REQUESTS_MAX: usize = 96;
@@ -113,7 +120,7 @@ pub(crate) const INVALIDATE_KEYS_MAX: usize = 10_000;
 pub(super) const LIST_ITEMS_MAX: usize = 65_536;
 const _: () = assert!(LIST_ITEMS_MAX > INVALIDATE_KEYS_MAX);
 
-/// Maximum length of a list of objects. Only strong transactions have such lists.
+/// Maximum length of a list of objects. Only strong transactions and intents have such lists.
 pub(super) const LIST_OBJECTS_MAX: usize = 128;
 #[cfg(feature = "strong")]
 const _: () = assert!(LIST_OBJECTS_MAX == weft::strong::limits::TXN_OPS_MAX);

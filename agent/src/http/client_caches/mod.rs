@@ -2,9 +2,10 @@
 //!
 //! `docs/reference/client-protocol.md` specifies the protocol. A client follows one [`stream`] of
 //! invalidations, whose pings say whether it may cache ([`standing`]), and publishes its own with
-//! [`ClientCaches::confirm`].
+//! [`ClientCaches::confirm`]. Its open writes have [`intents`].
 
 mod changes;
+mod intents;
 mod standing;
 mod stream;
 
@@ -17,12 +18,13 @@ use tokio::time::{Instant, timeout};
 use weft::Mesh;
 use weft::invalidation::AckError;
 
+pub(super) use self::intents::Intents;
 use self::standing::Standing;
 pub(super) use self::stream::respond;
 use super::error::ApiError;
 use super::limits::{CACHE_STREAMS_MAX, DESCRIPTORS_PER_CONNECTION};
 
-/// How long a confirmation waits for another peer, as an announcement does in the library.
+/// How long a confirmation waits for another peer, as a write does in the library.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it waits for the streams of this agent, as Python does for the workers of its host.
 pub(super) const ROUND_TIMEOUT: Duration = Duration::from_millis(100);
@@ -33,6 +35,7 @@ const RESERVED_DESCRIPTORS: u64 = 512;
 /// The state that all streams and confirmations of one interface share.
 pub(super) struct ClientCaches {
     mesh: Mesh,
+    pub(super) intents: Arc<Intents>,
     slots: Arc<Semaphore>,
     streams_max: usize,
     standing: Standing,
@@ -47,6 +50,7 @@ impl ClientCaches {
     pub(super) fn new(mesh: Mesh) -> Self {
         let streams_max = streams_within(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
         Self {
+            intents: Intents::new(mesh.clone()),
             mesh,
             slots: Arc::new(Semaphore::new(streams_max)),
             streams_max,

@@ -17,6 +17,7 @@ use weft::{Cursor, Watch, WatchEvent, WatchFilter};
 
 use super::ClientCaches;
 use super::changes::{Change, Changes};
+use super::intents::Presence;
 use super::standing::VERDICT_LIFETIME;
 use crate::http::error::ApiError;
 use crate::http::stream::{CATCH_UP_INTERVAL, ChunkSource, encode_event, event_stream};
@@ -26,16 +27,27 @@ const FORMAT: u8 = 1;
 /// Clients stop caching when three pings are missing, so this bounds their staleness.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Responds with the invalidations of `namespaces` after `cursor`.
+/// Responds with the invalidations of `namespaces` after `cursor`. The intents of `client` stay open
+/// while the stream lasts.
 pub(in crate::http) fn respond(
     caches: Arc<ClientCaches>,
     namespaces: Vec<String>,
     cursor: Option<Cursor>,
+    client: Option<String>,
 ) -> Result<Response, ApiError> {
     let _slot = caches.take_slot()?;
+    let _presence = client.map(|client| caches.intents.attend(client));
     let (watch, round, ping_at) = (None, None, Instant::now());
-    let mut response =
-        event_stream(Events { caches, namespaces, cursor, watch, round, ping_at, _slot });
+    let mut response = event_stream(Events {
+        caches,
+        namespaces,
+        cursor,
+        watch,
+        round,
+        ping_at,
+        _slot,
+        _presence,
+    });
     // Only the stream's slot counts this connection, so it must not outlive that.
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     Ok(response)
@@ -74,6 +86,7 @@ struct Events {
     round: Option<watch::Receiver<()>>,
     ping_at: Instant,
     _slot: OwnedSemaphorePermit,
+    _presence: Option<Presence>,
 }
 
 impl ChunkSource for Events {

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use weft_proto::id::Namespace;
 use weft_proto::limits::KEY_REQUESTS_MAX;
 
-use crate::http::client_caches::respond;
+use crate::http::client_caches::{Intents, respond};
 use crate::http::error::ApiError;
 use crate::http::serve::Connection;
 use crate::http::state::Admin;
@@ -41,7 +41,9 @@ pub(super) async fn events(
     for name in &namespaces {
         Namespace::new(name).map_err(|error| ApiError::bad_request(error.to_string()))?;
     }
-    let response = respond(admin.client_caches, namespaces, last_event_id(&headers))?;
+    let client = headers.get("weft-client").map(|id| String::from_utf8_lossy(id.as_bytes()).into());
+    client.iter().try_for_each(|client: &String| Intents::check_client(client))?;
+    let response = respond(admin.client_caches, namespaces, last_event_id(&headers), client)?;
     connection.inspect(|connection| connection.detach());
     Ok(response)
 }

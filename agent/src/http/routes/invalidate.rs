@@ -1,7 +1,7 @@
 //! `POST /v1/invalidate` publishes invalidations; `GET /v1/acks` lists their acknowledgements.
 //!
-//! The whole request is validated before anything is published, so a 400 has no effect. If the
-//! publish queue stays full, the response is a 503 with the number of records already published.
+//! The whole request is validated before anything is published, so an invalid one has no effect. If
+//! the publish queue stays full, or a wait fails, the error has the number of records published.
 //! Retrying the whole request is safe: a repeated invalidation costs at most one more cache miss.
 
 use std::time::Duration;
@@ -9,23 +9,29 @@ use std::time::Duration;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::{Extension, Json};
+use futures_util::future::OptionFuture;
 use serde::Deserialize;
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
-use weft::invalidation::{AckError, Acked};
-use weft::region::OperationError;
+use weft::invalidation::AckError;
+use weft::region::{OperationError, Wait};
 use weft::{Invalidate, PublishError};
 use weft_proto::id::Namespace;
 
 use super::operations::{reserve_wait, run_wait, with_wait_options};
 use super::regions::{check_targets, regions};
 use crate::http::body::JsonBody;
+use crate::http::client_caches::Intents;
 use crate::http::confirmation::{Confirmed, Strictness};
 use crate::http::error::ApiError;
 use crate::http::guard::ExtraTime;
 use crate::http::limits::{ACK_TIMEOUT_MAX, INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT};
 use crate::http::replicas::find_replica;
 use crate::http::state::Admin;
-use crate::http::types::{AcksReport, AcksResponse, InvalidateRequest, InvalidateResponse, SCHEMA};
+use crate::http::types::{
+    AcksReport, AcksResponse, IntentRequest, InvalidateRequest, InvalidateResponse, SCHEMA,
+    WaitRequest,
+};
 
 pub(super) async fn invalidate(
     State(admin): State<Admin>,
@@ -55,7 +61,12 @@ async fn run(
     }
     check_forwardable(&admin, &request).await?;
     let InvalidateRequest { keys, keys_hex, tags, prefixes, patterns, .. } = &request;
-    let count = keys.len() + keys_hex.len() + tags.len() + prefixes.len() + patterns.len();
+    let count = request.text_count();
+    let total = count + request.begin.iter().flat_map(IntentRequest::texts).count();
+    if total > INVALIDATE_KEYS_MAX {
+        let message = format!("too many keys: {total}, at most {INVALIDATE_KEYS_MAX} per request");
+        return Err(ApiError::bad_request(message));
+    }
     if request.all {
         if count > 0 {
             return Err(ApiError::bad_request(
@@ -65,14 +76,10 @@ async fn run(
         let invalidation = mesh.invalidate_all(namespace).cancel_on_drop();
         return publish_and_wait(&admin, &request, &extra_time, vec![invalidation]).await;
     }
-    if count == 0 {
+    if count == 0 && request.begin.is_empty() && request.end.is_empty() {
         return Err(ApiError::bad_request(
             "no keys given: pass keys, tags, prefixes, patterns or \"all\": true",
         ));
-    }
-    if count > INVALIDATE_KEYS_MAX {
-        let message = format!("too many keys: {count}, at most {INVALIDATE_KEYS_MAX} per request");
-        return Err(ApiError::bad_request(message));
     }
     let invalid_hex =
         |_| ApiError::bad_request("keys_hex must contain pairs of hexadecimal digits");
@@ -137,7 +144,7 @@ fn warnings(admin: &Admin, request: &InvalidateRequest) -> Vec<String> {
 }
 
 /// Publishes the invalidations of a request, and waits for other regions if requested.
-async fn publish_and_wait<K: AsRef<[u8]> + Send>(
+async fn publish_and_wait<K: AsRef<[u8]> + Send + Sync>(
     admin: &Admin,
     request: &InvalidateRequest,
     extra_time: &ExtraTime,
@@ -147,7 +154,10 @@ async fn publish_and_wait<K: AsRef<[u8]> + Send>(
         invalidations.into_iter().map(|invalidate| with_options(request, invalidate)).collect();
     let checked = invalidations.iter().try_for_each(Invalidate::check);
     checked.map_err(|error| ApiError::bad_request(error.to_string()))?;
-    if request.confirm {
+    check_ack_options(request)?;
+    check_intents(admin, request)?;
+    // A request that only resolves intents needs no other peer.
+    if request.confirm && !(invalidations.is_empty() && request.begin.is_empty()) {
         admin.client_caches.check_connected().await?;
     }
     let warnings = warnings(admin, request);
@@ -155,43 +165,81 @@ async fn publish_and_wait<K: AsRef<[u8]> + Send>(
         let result = publish(admin, request, invalidations).await?;
         return Ok(Json(InvalidateResponse { warnings, ..result }));
     };
-    let (_slot, regions) =
-        (reserve_wait(admin, wait_request, extra_time).await?, regions(admin).await?);
+    let wait = match prepare_wait(admin, request, wait_request, extra_time, &invalidations).await {
+        Err(WaitError::Invalid(error)) => return Err(error),
+        Err(WaitError::Unavailable(error)) => Err(error),
+        Ok(wait) => Ok(wait),
+    };
+    // The source has changed, so the invalidation is published even if its wait must fail.
+    let result = publish(admin, request, invalidations).await?;
+    let after_publishing = |error: ApiError| error.after_publishing(result.published);
+    let (_slot, wait) = wait.map_err(after_publishing)?;
+    let operation = Some(run_wait(wait).await.map_err(after_publishing)?);
+    Ok(Json(InvalidateResponse { operation, warnings, ..result }))
+}
+
+/// Why a request cannot wait for other regions.
+enum WaitError {
+    Invalid(ApiError),
+    /// The same request may succeed later.
+    Unavailable(ApiError),
+}
+
+impl From<ApiError> for WaitError {
+    fn from(error: ApiError) -> Self {
+        if error.status().is_server_error() {
+            Self::Unavailable(error)
+        } else {
+            Self::Invalid(error)
+        }
+    }
+}
+
+/// Returns the wait for the regions that receive `invalidations`, and its slot.
+async fn prepare_wait<'a, K: Sync>(
+    admin: &'a Admin,
+    request: &InvalidateRequest,
+    wait_request: &WaitRequest,
+    extra_time: &ExtraTime,
+    invalidations: &[Invalidate<'_, K>],
+) -> Result<(SemaphorePermit<'a>, Wait<'a>), WaitError> {
+    let slot = reserve_wait(admin, wait_request, extra_time).await?;
+    let regions = regions(admin).await?;
     let wait = || {
         with_wait_options(regions.wait(wait_request.stage), wait_request)
             .namespace(&request.namespace)
     };
-    let awaited = Vec::from_iter(wait().covering(&invalidations).check()?);
+    // No gateway could raise the number of regions that the request itself allows.
+    let named = Some(wait_request.regions.len()).filter(|&count| count > 0);
+    let limits = named.into_iter().chain(request.only_regions.as_ref().map(Vec::len));
+    let regions_max = limits.min().unwrap_or(usize::MAX);
+    let is_possible = (1..=regions_max).contains(&wait_request.quorum.unwrap_or(1));
+    let awaited = wait().covering(invalidations).check().map_err(|error| match error {
+        OperationError::NoRegions | OperationError::TooFewRegions { .. } if is_possible => {
+            WaitError::Unavailable(error.into())
+        }
+        _ => WaitError::Invalid(error.into()),
+    })?;
+    let awaited = Vec::from_iter(awaited);
     check_targets(admin, &awaited).await?;
-    let result = publish(admin, request, invalidations).await?;
-    let operation = run_wait(wait().in_regions(awaited)).await;
-    let operation = Some(operation.map_err(|error| error.after_publishing(result.published))?);
-    Ok(Json(InvalidateResponse { operation, warnings, ..result }))
+    Ok((slot, wait().in_regions(awaited)))
 }
 
-/// Publishes validated invalidations in order. Only the last one waits for acknowledgements,
-/// because a peer that has applied it has applied them all.
+/// Publishes validated invalidations in order, between the intents that begin and those that end.
+/// Only the last one waits for acknowledgements, because a peer that has applied it has applied them
+/// all.
 async fn publish<K: AsRef<[u8]> + Send>(
     admin: &Admin,
     request: &InvalidateRequest,
     mut invalidations: Vec<Invalidate<'_, K>>,
 ) -> Result<InvalidateResponse, ApiError> {
+    let intents = &admin.client_caches.intents;
+    let intent_acknowledged = intents.begin(&request.client, &request.namespace, &request.begin);
     let published = invalidations.len();
-    let last = match (request.acked, invalidations.pop()) {
-        (Some(_), _) if request.in_doubt => {
-            return Err(ApiError::bad_request(
-                "in_doubt cannot be combined with acked; use confirm",
-            ));
-        }
-        (Some(peers), Some(last)) => Some(with_ack_options(request, last.acked(peers))?),
-        (None, Some(_)) if request.zones.is_some() || request.timeout_ms.is_some() => {
-            return Err(ApiError::bad_request("zones and timeout_ms require acked"));
-        }
-        (_, last) => {
-            invalidations.extend(last);
-            None
-        }
-    };
+    let last = request.acked.and_then(|peers| {
+        let acked = invalidations.pop()?.acked(peers).zones(request.zones.unwrap_or_default());
+        Some(acked.timeout(ack_timeout(request)))
+    });
     let deadline = Instant::now() + PUBLISH_TIMEOUT;
     for (published, invalidate) in invalidations.into_iter().enumerate() {
         if request.in_doubt {
@@ -204,6 +252,9 @@ async fn publish<K: AsRef<[u8]> + Send>(
             ApiError::unavailable(error.to_string()).after_publishing(published)
         })?;
     }
+    if !request.end.is_empty() {
+        intents.end(&request.client, &request.end);
+    }
     let acks = match last {
         None => None,
         Some(acked) => Some(match acked.await {
@@ -215,12 +266,14 @@ async fn publish<K: AsRef<[u8]> + Send>(
             }
         }),
     };
-    if request.confirm {
+    if request.confirm && published > 0 {
         // A silent peer is reported by the failure detector.
         admin.client_caches.confirm().await.map_err(|error| {
             ApiError::unavailable(error.to_string()).after_publishing(published).unreported()
         })?;
     }
+    // As in the library, a write continues without an acknowledgement, which is counted and logged.
+    OptionFuture::from(intent_acknowledged).await;
     Ok(InvalidateResponse { acks, ..InvalidateResponse::new(published) })
 }
 
@@ -243,27 +296,40 @@ fn with_options<'a, K: AsRef<[u8]>>(
     invalidate.priority((*priority).into()).only_peers(only_peers).only_zones(only_zones)
 }
 
-/// Applies the request's acknowledgement options. Fails before anything is published if they cannot
-/// be satisfied.
-fn with_ack_options<'a>(
-    request: &InvalidateRequest,
-    acked: Acked<'a>,
-) -> Result<Acked<'a>, ApiError> {
-    let timeout = request.timeout_ms.map_or(ACK_TIMEOUT_MAX, Duration::from_millis);
-    if timeout > ACK_TIMEOUT_MAX {
-        let message = format!(
+fn ack_timeout(request: &InvalidateRequest) -> Duration {
+    request.timeout_ms.map_or(ACK_TIMEOUT_MAX, Duration::from_millis)
+}
+
+fn check_ack_options(request: &InvalidateRequest) -> Result<(), ApiError> {
+    let timeout = ack_timeout(request);
+    let problem = match request.acked {
+        None if request.zones.is_some() || request.timeout_ms.is_some() => {
+            "zones and timeout_ms require acked".to_owned()
+        }
+        Some(_) if request.in_doubt => {
+            "in_doubt cannot be combined with acked; use confirm".to_owned()
+        }
+        _ if timeout.is_zero() => AckError::ZeroTimeout.to_string(),
+        _ if timeout > ACK_TIMEOUT_MAX => format!(
             "timeout_ms is too large: {}, at most {}",
             timeout.as_millis(),
             ACK_TIMEOUT_MAX.as_millis()
-        );
-        return Err(ApiError::bad_request(message));
+        ),
+        _ => return Ok(()),
+    };
+    Err(ApiError::bad_request(problem))
+}
+
+fn check_intents(admin: &Admin, request: &InvalidateRequest) -> Result<(), ApiError> {
+    if request.begin.is_empty() && request.end.is_empty() {
+        return Ok(());
     }
-    let acked = acked.zones(request.zones.unwrap_or_default()).timeout(timeout);
-    match acked.check() {
-        Ok(()) => Ok(acked),
-        Err(error @ AckError::ZeroTimeout) => Err(ApiError::bad_request(error.to_string())),
-        Err(error) => Err(ApiError::unavailable(error.to_string())),
+    if request.acked.is_some() || request.wait.is_some() {
+        return Err(ApiError::bad_request("begin and end cannot be combined with acked or wait"));
     }
+    Intents::check_client(&request.client)?;
+    let intents = &admin.client_caches.intents;
+    request.begin.iter().try_for_each(|intent| intents.check(&request.namespace, intent))
 }
 
 #[derive(Debug, Deserialize)]

@@ -289,7 +289,7 @@ mod tests {
         ("broker", &["broker_"]),
         ("sinks", &["sink_"]),
         ("sources", &["source_"]),
-        ("acknowledgements", &["acks_"]),
+        ("acknowledgements", &["acks_", "announcements_"]),
         ("watchers", &["watch"]),
         ("replicated", &["held_", "snapshot_"]),
         ("redis", &["resp_"]),

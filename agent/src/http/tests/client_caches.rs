@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::*;
 use crate::http::client_caches::ROUND_TIMEOUT;
-use crate::http::limits::{CACHE_STREAMS_MAX, CONNECTIONS_MAX};
+use crate::http::limits::{CACHE_STREAMS_MAX, CONNECTIONS_MAX, INTENT_BYTES_MAX};
 
 const STREAM: &str = "/v1/caches/events?namespaces=users+pages";
 
@@ -14,12 +14,20 @@ struct Client(Lines, String);
 
 impl Client {
     fn connect(server: &Server, cursor: &str) -> Self {
+        Self::with_header(server, &format!("Last-Event-ID: {cursor}"))
+    }
+
+    /// Connects as the client whose intents [`begin`] opens.
+    fn writer(server: &Server) -> Self {
+        let mut client = Self::with_header(server, "Weft-Client: writer");
+        assert_eq!(client.next()["type"], "reset");
+        client
+    }
+
+    fn with_header(server: &Server, header: &str) -> Self {
         let mut stream = server.connect();
-        write!(
-            stream,
-            "GET {STREAM} HTTP/1.1\r\nHost: localhost\r\nLast-Event-ID: {cursor}\r\n\r\n"
-        )
-        .expect("send");
+        write!(stream, "GET {STREAM} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n")
+            .expect("send");
         Self(Lines(BufReader::new(stream)), String::new())
     }
 
@@ -63,6 +71,12 @@ fn confirm(server: &Server, mut request: Value) {
     request["confirm"] = json!(true);
     let (code, response) = server.invalidate(&request);
     assert_eq!(code, 200, "{response}");
+}
+
+/// Opens an intent for the key that has the text of its ID.
+fn begin(server: &Server, client: &str, id: u64) {
+    let intent = json!({"id": id, "keys": [id.to_string()]});
+    confirm(server, json!({"namespace": "users", "client": client, "begin": [intent]}));
 }
 
 /// Publishes one record of each kind that the sample has.
@@ -162,6 +176,101 @@ fn invalidation_in_doubt_is_repeated_by_the_agent() {
     request["acked"] = json!(1);
     let (code, response) = server.invalidate(&request);
     assert!(code == 400 && response["error"].as_str().unwrap().contains("in_doubt"), "{response}");
+}
+
+#[test]
+fn intents_invalidate_only_the_open_writes_of_a_client_that_has_gone() {
+    let server = Server::start();
+    let mut reader = Client::caught_up(&server);
+    let writer = Client::writer(&server);
+    // The second is sent again, as after a lost response.
+    [1, 2, 2, 3].into_iter().for_each(|id| begin(&server, "writer", id));
+    let others = json!([{"id": 4, "tags": ["t"]}, {"id": 5, "all": true}]);
+    confirm(&server, json!({"namespace": "pages", "client": "writer", "begin": others}));
+    confirm(&server, json!({"namespace": "users", "client": "writer", "keys": ["1"], "end": [1]}));
+    confirm(&server, json!({"namespace": "users", "client": "writer", "end": [2, 99]}));
+    assert_eq!(reader.changes(1), ["users key 1"]);
+
+    drop(writer);
+    let round = ["users key 3", "pages tag t", "pages all"];
+    assert_eq!(reader.changes(6)[..6], [round, round].concat());
+}
+
+#[test]
+fn intents_outlast_a_reconnection_but_need_a_stream() {
+    let server = Server::start();
+    let mut reader = Client::caught_up(&server);
+    let first = Client::writer(&server);
+    begin(&server, "writer", 1);
+    let _second = Client::writer(&server);
+    drop(first);
+    begin(&server, "without a stream", 2);
+    assert_eq!(reader.changes(2)[..2], ["users key 2"; 2]);
+}
+
+#[test]
+fn intent_beyond_the_limit_is_put_in_doubt() {
+    let server = Server::start();
+    let mut reader = Client::caught_up(&server);
+    let _writer = Client::writer(&server);
+    // Each counts as a little more than 1 MiB.
+    let keys = ["a", "b", "c", "d"].map(|letter| letter.repeat(65_536));
+    let send = |namespace: &str, id: usize, end: &[usize]| {
+        let begin = json!([{"id": id, "keys": keys}]);
+        confirm(
+            &server,
+            json!({"namespace": namespace, "client": "writer", "begin": begin, "end": end}),
+        );
+    };
+    (1..INTENT_BYTES_MAX >> 20).for_each(|id| send("other", id, &[]));
+    send("users", 0, &[1]);
+    assert!(reader.changes(1)[0].starts_with("users key a"));
+
+    // The intent that has ended has made room.
+    send("pages", 1, &[]);
+    confirm(&server, json!({"namespace": "pages", "keys": ["last"]}));
+    let mut changes = std::iter::repeat_with(|| reader.changes(1)).flatten();
+    assert!(changes.find(|change| change.starts_with("pages")).unwrap() == "pages key last");
+}
+
+#[test]
+fn intent_of_a_leaving_agent_clears_no_cache() {
+    let mut server = Server::start();
+    let mut writer = Client::writer(&server);
+    assert_eq!(writer.next()["type"], "ping");
+    begin(&server, "writer", 1);
+    server.leave();
+    assert_eq!(writer.changes(1)[0], "users key 1");
+}
+
+#[test]
+fn invalid_intents_change_nothing() {
+    let server = Server::start();
+    let mut reader = Client::caught_up(&server);
+    let valid = json!({"id": 1, "keys": ["1"]});
+    let many = json!({"id": 2, "keys": vec!["x"; INVALIDATE_KEYS_MAX - 1]});
+    for (field, value, expected) in [
+        ("client", json!(""), "client ID of 1 to 64"),
+        ("client", json!("x".repeat(65)), "client ID of 1 to 64"),
+        ("acked", json!(0), "cannot be combined"),
+        ("zones", json!(1), "require acked"),
+        ("begin", json!([valid, {"id": 2}]), "needs either"),
+        ("begin", json!([valid, {"id": 2, "all": true, "keys": ["2"]}]), "needs either"),
+        ("begin", json!([valid, {"id": 2, "keys": ["2"], "tags": ["", "t"]}]), "1 to 256"),
+        ("begin", json!([valid, many]), "at most 10000"),
+    ] {
+        let mut request =
+            json!({"namespace": "users", "keys": ["0"], "client": "a", "begin": [valid]});
+        request[field] = value;
+        let (code, response) = server.invalidate(&request);
+        assert!(
+            code == 400 && response["error"].as_str().unwrap().contains(expected),
+            "{response}"
+        );
+    }
+    // An intent of theirs would be in doubt before this one.
+    begin(&server, "b", 3);
+    assert_eq!(reader.changes(1)[0], "users key 3");
 }
 
 #[test]

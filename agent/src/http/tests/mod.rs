@@ -249,12 +249,35 @@ fn invalidate_request_is_published_or_rejected_as_a_whole() {
     }
     let (code, response) = server.invalidate(&json!({"namespace": "n", "keys": ["a"], "tag": 1}));
     assert_eq!(code, 422, "{response}");
-    let (code, response) = server.invalidate(&json!({"namespace": "n", "keys": ["a"], "acked": 1}));
-    assert_eq!(
-        (code, &response["error"]),
-        (503, &json!("not enough live peers to acknowledge: 1 required, 0 live"))
-    );
     assert_eq!(head(&server), before, "rejected requests must publish nothing");
+}
+
+#[test]
+fn invalidate_publishes_although_its_wait_cannot_be_satisfied() {
+    let server = Server::start();
+    let mut watch = server.watch("?namespace=users");
+    assert_eq!(watch.next()["type"], "hello");
+    let send = |tag: &str, mut request: Value| {
+        request["namespace"] = json!("users");
+        request["tags"] = json!([tag, tag]);
+        server.invalidate(&request)
+    };
+    for (request, status, expected) in [
+        (json!({"acked": 1}), 503, "not enough live peers to acknowledge: 1 required, 0 live"),
+        (json!({"acked": 0, "zones": 1}), 503, "not enough zones"),
+        (json!({"wait": {"stage": "applied"}}), 400, "no other region is known"),
+    ] {
+        for invalid in [json!({"quorum": 0}), json!({"timeout_ms": 0})] {
+            let mut wait = invalid;
+            wait["stage"] = json!("applied");
+            let (code, response) = send("invalid", json!({"wait": wait}));
+            assert_eq!((code, &response["published"]), (400, &Value::Null), "{response}");
+        }
+        let (code, response) = send(expected, request);
+        assert_eq!((code, &response["published"]), (status, &json!(2)), "{response}");
+        assert!(response["error"].as_str().unwrap().contains(expected), "{response}");
+        assert_eq!([&watch.next()["key"], &watch.next()["key"]], [expected; 2]);
+    }
 }
 
 #[test]

@@ -78,6 +78,48 @@ pub(crate) struct InvalidateRequest {
     /// still commit. Cannot be combined with `acked`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) in_doubt: bool,
+    /// The `Weft-Client` header of the caller's stream of cache events. Required by `begin` and
+    /// `end`, which cannot be combined with `acked` or `wait`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) client: String,
+    /// Opens the intents of up to 128 writes, and waits up to a second until another peer has them.
+    /// They invalidate nothing unless the client's stream ends, this agent stops, or a write takes
+    /// 30 s.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) begin: Vec<IntentRequest>,
+    /// The IDs of the intents to resolve, after this request's invalidations. Unknown IDs are
+    /// ignored.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) end: Vec<u64>,
+}
+
+impl InvalidateRequest {
+    /// Returns the number of keys, tags, prefixes and patterns.
+    pub(crate) fn text_count(&self) -> usize {
+        let Self { keys, keys_hex, tags, prefixes, patterns, .. } = self;
+        [keys, keys_hex, tags, prefixes, patterns].into_iter().map(Vec::len).sum()
+    }
+}
+
+/// The entries that a client's write is about to change: either `all`, or keys and tags.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct IntentRequest {
+    /// Unique among the client's intents in all namespaces. Replaces an open one with the same ID.
+    pub(crate) id: u64,
+    #[serde(default)]
+    pub(crate) keys: Vec<String>,
+    #[serde(default)]
+    pub(crate) tags: Vec<String>,
+    #[serde(default)]
+    pub(crate) all: bool,
+}
+
+impl IntentRequest {
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &String> {
+        self.keys.iter().chain(&self.tags)
+    }
 }
 
 /// The send priority of an invalidation.

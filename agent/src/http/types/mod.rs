@@ -46,8 +46,8 @@ pub(crate) use self::fleet::{
 pub(crate) use self::forget::{ForgetRequest, ForgetResponse, NotForgottenReason};
 pub(crate) use self::health::{Gate, HealthDocument, VerdictDocument};
 pub(crate) use self::invalidate::{
-    AcksReport, AcksResponse, ConsumersResponse, InvalidateRequest, InvalidateResponse, MissingRow,
-    PriorityName,
+    AcksReport, AcksResponse, ConsumersResponse, IntentRequest, InvalidateRequest,
+    InvalidateResponse, MissingRow, PriorityName,
 };
 pub(crate) use self::keys::{AddKeyRequest, KeyIdRequest, KeysDocument, encryption_label};
 pub(crate) use self::members::{MemberRow, Members};

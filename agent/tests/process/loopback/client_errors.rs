@@ -171,6 +171,8 @@ fn invalidate_with_acked_waits_for_other_peers() {
     assert!(stdout.starts_with("2 published; applied by second after "), "{stdout}");
     let refused = ["not enough live peers", "2 required, 1 live"];
     assert_exit(&invalidate(&["--acked", "2"]), EXIT_AGENT, &refused);
+    let every_request = ["--acked", "2", "--namespace", "a,b", "--tag", "sale"];
+    assert_exit(&invalidate(&every_request), EXIT_AGENT, &[refused[0], "after 4 were published"]);
     assert_exit(&invalidate(&["--zones", "1"]), EXIT_USAGE, &["--acked"]);
     agents[1].pause();
     let late = invalidate(&["--acked", "1", "--timeout", "3s"]);

@@ -62,11 +62,14 @@ fn invalidation() -> Vec<Operation> {
 
         /// Invalidate cache entries.
         ///
-        /// Give `namespace`, and either `all` or 1 to 10,000 keys, tags, prefixes and patterns. The
-        /// whole request is validated before anything is published, and retrying it is safe. A 503
-        /// means that the queue stayed full for 3 s or, with `acked`, that too few peers or zones
-        /// are live or too many callers are waiting. With `confirm`, it also means that the agent is
-        /// cut off, or that no peer acknowledged within a second.
+        /// Give `namespace`, and either `all` or 1 to 10,000 keys, tags, prefixes and patterns. A
+        /// request with `begin` or `end` needs neither, and the texts of its intents count towards
+        /// that limit. The whole request is validated before anything is published, and retrying it
+        /// is safe. A 503 means that the queue stayed full for 3 s. With `confirm`, it also means that
+        /// the agent is cut off, or that no peer acknowledged within a second.
+        ///
+        /// If `acked` or `wait` fails because too few peers, zones or regions are live, or too many
+        /// callers are waiting, the invalidations are still published. The error then has `published`.
         invalidate: post("/v1/invalidate")
             .body::<InvalidateRequest>(r#"{"namespace": "users", "keys": ["42"]}"#)
             .confirms::<InvalidateResponse>();
@@ -127,6 +130,7 @@ fn invalidation() -> Vec<Operation> {
         stream_cache_events: get("/v1/caches/events")
             .query::<cache_events::CacheEventsQuery>("namespaces=users")
             .header("Last-Event-ID", "The ID of the event after which to resume.")
+            .header("Weft-Client", "An ID of up to 64 bytes, whose intents the stream keeps open.")
             .media("text/event-stream");
 
         /// Stream invalidations to relay to browsers.
