@@ -21,24 +21,52 @@ const REMEDIES: Record<number, string> = {
   404: "; check WEFT_AGENT",
 };
 
-export interface Invalidation {
-  namespace: string;
+/** The status of an agent of 0.1.3 for a request with intents, whose fields it does not know. */
+const UNKNOWN_FIELD = 422;
+
+/** Some entries of a cache, or all. */
+export interface Selection {
   keys?: string[];
   tags?: string[];
   all?: true;
+}
+
+/** The entries that an open write is about to change. */
+export interface Intent extends Selection {
+  id: number;
+}
+
+export interface Invalidation extends Selection {
+  namespace: string;
   in_doubt?: true;
+  begin?: Intent[];
+  end?: number[];
+}
+
+export interface StreamRequest {
+  namespaces: string[];
+  cursor: string;
+  /** The ID of this process. The agent puts its open writes in doubt when its stream ends. */
+  client: string;
 }
 
 export interface Agent {
   readonly address: string;
   /** Opens the stream of events, which does not keep the process alive. */
-  events(namespaces: string[], cursor: string, signal: AbortSignal): Promise<Reader>;
-  /** Resolves when the agent has confirmed the invalidation. */
-  invalidate(invalidation: Invalidation): Promise<void>;
+  events(request: StreamRequest, signal: AbortSignal): Promise<Reader>;
+  /** Resolves when the agent has confirmed the invalidation and the intents. */
+  invalidate(invalidation: Invalidation, client: string): Promise<void>;
 }
 
 /** A failure that lasts until the set-up is corrected. */
-export class RefusedError extends Error {}
+export class RefusedError extends Error {
+  status: number | undefined;
+}
+
+/** Returns whether a request has timed out, and so may still arrive. */
+export function isTimeout(error: unknown): boolean {
+  return (error as Error).name === "TimeoutError";
+}
 
 /** Returns the pause after this many failures, with jitter because all workers fail together. */
 export function retryDelay(failures: number): number {
@@ -52,27 +80,60 @@ export function connect(): Agent {
   const options = { keepAlive: true, timeout: IDLE_TIMEOUT_MS };
   // A token is never sent to the local socket, as with the `weft` command.
   const pool = endpoint.isLocal ? new LocalPool(endpoint, options) : new http.Agent(options);
+  /** Whether the agent has refused intents. A new stream may reach its successor. */
+  let isOld = false;
+
+  async function post(fields: Invalidation & { client?: string }): Promise<void> {
+    const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+    const headers = { "Content-Type": "application/json" };
+    const options = { agent: pool, method: "POST", path: "/v1/invalidate", headers, signal };
+    const response = await request(endpoint, options, JSON.stringify({ ...fields, confirm: true }));
+    await text(response).catch((error: unknown) => fail(address, error, signal));
+  }
 
   return {
     address,
-    async events(namespaces, cursor, signal) {
+    async events({ namespaces, cursor, client }, signal) {
       const path = `/v1/caches/events?${new URLSearchParams({ namespaces: namespaces.join(" ") })}`;
-      const headers = { "Last-Event-ID": cursor };
+      const headers = { "Last-Event-ID": cursor, "Weft-Client": client };
       const response = await request(endpoint, { agent: pool, path, headers, signal });
+      isOld = false;
       const chunks = response[Symbol.asyncIterator]();
       const read = (): ReturnType<Reader["read"]> =>
         chunks.next().catch((error: unknown) => fail(address, error, signal));
       return { read };
     },
-    async invalidate(invalidation) {
-      const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
-      const headers = { "Content-Type": "application/json" };
-      const options = { agent: pool, method: "POST", path: "/v1/invalidate", headers, signal };
-      const body = JSON.stringify({ ...invalidation, confirm: true });
-      const response = await request(endpoint, options, body);
-      await text(response).catch((error: unknown) => fail(address, error, signal));
+    async invalidate(invalidation, client) {
+      if (!invalidation.begin && !invalidation.end) {
+        return post(invalidation);
+      }
+      if (!isOld) {
+        try {
+          return await post({ ...invalidation, client });
+        } catch (error) {
+          if (!(error instanceof RefusedError && error.status === UNKNOWN_FIELD)) {
+            throw error;
+          }
+          isOld = true;
+        }
+      }
+      const plain = withoutIntents(invalidation);
+      return plain && post(plain);
     },
   };
+}
+
+/** Returns the request for an agent of 0.1.3, which invalidates before a write instead. */
+function withoutIntents(invalidation: Invalidation): Invalidation | undefined {
+  const { namespace, in_doubt, begin = [] } = invalidation;
+  const selections = [...begin, invalidation];
+  const request = { namespace, ...(in_doubt && { in_doubt }) };
+  if (selections.some(({ all }) => all)) {
+    return { ...request, all: true };
+  }
+  const keys = selections.flatMap(({ keys = [] }) => keys);
+  const tags = selections.flatMap(({ tags = [] }) => tags);
+  return keys.length + tags.length > 0 ? { ...request, keys, tags } : undefined;
 }
 
 /** Returns a successful response. A request without a body is a stream. */
@@ -103,14 +164,18 @@ async function request(
     .catch(() => undefined);
   const remedy = reason === undefined ? REMEDIES[404] : (REMEDIES[statusCode] ?? "");
   const message = `the agent at ${address} responded with ${statusCode}: ${reason ?? "no reason"}`;
-  throw new (statusCode >= 500 || statusCode === 408 ? Error : RefusedError)(message + remedy);
+  if (statusCode >= 500 || statusCode === 408) {
+    throw new Error(message + remedy);
+  }
+  throw Object.assign(new RefusedError(message + remedy), { status: statusCode });
 }
 
 /** Explains the failure of a connection. */
 function fail(address: string, cause: unknown, signal: AbortSignal): never {
   const { code, message } = cause as NodeJS.ErrnoException;
   if (signal.aborted) {
-    throw new Error(`the agent at ${address} is silent`, { cause });
+    const error = new Error(`the agent at ${address} is silent`, { cause });
+    throw Object.assign(error, { name: "TimeoutError" });
   }
   if (code === "ECONNREFUSED" || code === "ENOENT") {
     const remedy =

@@ -1,12 +1,14 @@
 // The public methods of a cache. docs/reference/client-protocol.md has the rules that they follow.
 
+import type { Agent } from "./agent.ts";
 import { ALL, type Change } from "./changes.ts";
-import { Entries } from "./entries.ts";
+import { Entries, type Entry } from "./entries.ts";
 import * as input from "./input.ts";
-import type { Outbox } from "./outbox.ts";
-import { later } from "./schedule.ts";
+import { Outbox } from "./outbox.ts";
+import { Repeats } from "./repeats.ts";
+import type { Task } from "./schedule.ts";
 import type { Subscriber, Subscription } from "./subscription.ts";
-import type { Cache, Key, Stats, TagOptions } from "./types.ts";
+import type { Cache, Key, Stats, TagOptions, Write } from "./types.ts";
 import { Writer, currentWrite } from "./writer.ts";
 
 export class CoherentCache<V> implements Cache<V> {
@@ -14,6 +16,8 @@ export class CoherentCache<V> implements Cache<V> {
   readonly #entries: Entries<V>;
   readonly #subscription: Subscription;
   readonly #subscriber: Subscriber;
+  readonly #repeats: Repeats;
+  readonly #outbox: Outbox;
   readonly #writer: Writer;
   /** `undefined` once the cache is closed. */
   #onClose: (() => unknown) | undefined;
@@ -24,27 +28,32 @@ export class CoherentCache<V> implements Cache<V> {
   constructor(
     name: string,
     { capacity, ttl, repeatAfter }: input.Settings,
+    agent: Agent,
     subscription: Subscription,
-    outbox: Outbox,
     onClose: () => unknown,
   ) {
     this.#ttl = ttl;
     this.#entries = new Entries(capacity);
     this.#subscription = subscription;
     this.#onClose = onClose;
-    this.#subscriber = subscription.add(name, (changes) => {
-      this.#remove(changes);
-      if (repeatAfter !== undefined) {
-        later(repeatAfter, this.#remove, changes);
-      }
+    const remove: Task = (changes) => this.#entries.invalidate(changes);
+    this.#repeats = new Repeats(repeatAfter, remove);
+    this.#outbox = new Outbox(agent, subscription, name, remove);
+    this.#writer = new Writer(this.#outbox, this.#entries);
+    this.#subscriber = subscription.add(name, {
+      // The stream also has this process's own invalidations, so each is repeated once.
+      apply: (changes, isConnecting) => {
+        remove(changes);
+        this.#repeats.add(changes, isConnecting);
+      },
+      onConnected: () => this.#outbox.beginAgain(),
     });
-    this.#writer = new Writer(outbox, this.#subscriber.apply);
   }
 
   getOrLoad(key: Key, loader: () => V | PromiseLike<V>, options?: TagOptions): Promise<V> {
     const text = input.uncheckedText(key);
     const entry = text === undefined ? undefined : this.#entries.stored.get(text);
-    if (entry !== undefined && !currentWrite()) {
+    if (entry !== undefined && serves(entry, options?.tags) && !currentWrite()) {
       // A timer could not end the hits of a process that was suspended, or that never yields.
       const now = performance.now();
       if (now < this.#subscriber.liveUntil && now < entry.expiresAt) {
@@ -57,7 +66,7 @@ export class CoherentCache<V> implements Cache<V> {
 
   async changing<T>(
     keys: Key | readonly Key[],
-    write: () => T | PromiseLike<T>,
+    write: (write: Write) => T | PromiseLike<T>,
     options?: TagOptions,
   ): Promise<T> {
     const changes: Change[] = [
@@ -87,6 +96,7 @@ export class CoherentCache<V> implements Cache<V> {
       misses: this.#misses,
       bypasses: this.#bypasses,
       entries: this.#entries.stored.size,
+      droppedRepeats: this.#repeats.dropped,
       problem: this.#isLive() ? undefined : (problem ?? "connecting to the agent"),
     };
   }
@@ -96,7 +106,7 @@ export class CoherentCache<V> implements Cache<V> {
       this.#onClose();
       this.#onClose = undefined;
       this.#subscription.remove(this.#subscriber);
-      this.#remove(ALL);
+      this.#entries.invalidate(ALL);
     }
     await this.#writer.flush();
   }
@@ -109,6 +119,10 @@ export class CoherentCache<V> implements Cache<V> {
     const [text, tags] = [input.keyText(key), input.tagsOf(options)];
     input.checkTagCount(tags);
     input.checkFunction("loader", loader);
+    const delivery = currentWrite() ? undefined : this.#outbox.deliveryOf(text, tags);
+    if (delivery) {
+      await delivery;
+    }
     if (!this.#isLive() && this.#onClose) {
       await this.#subscription.connected();
     }
@@ -118,10 +132,14 @@ export class CoherentCache<V> implements Cache<V> {
     }
     const stored = this.#entries.stored.get(text);
     const found = stored ?? this.#entries.loading.get(text);
-    if (found && performance.now() < found.expiresAt) {
+    if (found && serves(found, tags) && performance.now() < found.expiresAt) {
       this.#hits += stored ? 1 : 0;
       this.#misses += stored ? 0 : 1;
       return found.promise;
+    }
+    if (this.#entries.isPrivate(text, tags)) {
+      this.#bypasses++;
+      return loader();
     }
     this.#misses++;
     const entry = this.#entries.begin(text, tags);
@@ -132,8 +150,9 @@ export class CoherentCache<V> implements Cache<V> {
     );
     return entry.promise;
   }
+}
 
-  readonly #remove = (changes: readonly Change[]): void => {
-    changes.forEach((change) => this.#entries.invalidate(change));
-  };
+/** An entry without tags would miss the invalidation of those that a caller names. */
+function serves(entry: Entry<unknown>, tags: readonly string[] | undefined): boolean {
+  return !tags?.length || entry.tags.length > 0;
 }

@@ -14,32 +14,47 @@ export type Change = { kind: Kind; texts: readonly string[] } | { kind: "all" };
 export const ALL: readonly Change[] = [{ kind: "all" }];
 
 export class Changes {
+  count = 0;
+  characters = 0;
   /** `undefined` once the set covers the whole cache. */
   #texts: Map<Kind, Set<string>> | undefined = new Map();
-  #count = 0;
-  #characters = 0;
 
   get isEmpty(): boolean {
-    return this.#count === 0 && this.#texts !== undefined;
+    return this.count === 0 && this.#texts !== undefined;
   }
 
-  add(changes: readonly Change[]): void {
+  /** Returns whether the set has grown. */
+  add(changes: readonly Change[]): boolean {
+    if (!this.#texts) {
+      return false;
+    }
+    const before = this.count;
     for (const change of changes) {
-      if (change.kind === "all" || !this.#texts) {
-        this.#texts = undefined;
-        return;
-      }
-      const set = this.#texts.getOrInsertComputed(change.kind, () => new Set());
-      for (const text of change.texts) {
-        if (set.size < set.add(text).size) {
-          this.#count++;
-          this.#characters += text.length;
+      if (change.kind !== "all") {
+        const set = this.#texts.getOrInsertComputed(change.kind, () => new Set());
+        for (const text of change.texts) {
+          if (set.size < set.add(text).size) {
+            this.count++;
+            this.characters += text.length;
+          }
         }
       }
-      if (this.#count > TEXTS_MAX || this.#characters > CHARACTERS_MAX) {
+      if (change.kind === "all" || this.count > TEXTS_MAX || this.characters > CHARACTERS_MAX) {
         this.#texts = undefined;
+        this.count = this.characters = 0;
+        return true;
       }
     }
+    return this.count > before;
+  }
+
+  has(kind: Kind, text: string): boolean {
+    return this.#texts?.get(kind)?.has(text) ?? false;
+  }
+
+  /** Returns whether a set of this process's own changes, which has no patterns, covers an entry. */
+  covers(key: string, tags: readonly string[]): boolean {
+    return !this.#texts || this.has("key", key) || tags.some((tag) => this.has("tag", tag));
   }
 
   toList(): readonly Change[] {
@@ -47,4 +62,13 @@ export class Changes {
       ? Array.from(this.#texts, ([kind, set]) => ({ kind, texts: [...set] }))
       : ALL;
   }
+}
+
+/** Returns whether `sets` and `texts` together are within the limits of one set. */
+export function fitsBeside(sets: readonly Changes[], texts: readonly string[]): boolean {
+  if (sets.reduce((sum, set) => sum + set.count, texts.length) > TEXTS_MAX) {
+    return false;
+  }
+  const characters = texts.reduce((sum, text) => sum + text.length, 0);
+  return sets.reduce((sum, set) => sum + set.characters, characters) <= CHARACTERS_MAX;
 }

@@ -3,7 +3,6 @@
 import type { Agent } from "./agent.ts";
 import { CoherentCache } from "./cache.ts";
 import { type Settings, checkName, settingsOf } from "./input.ts";
-import { Outbox } from "./outbox.ts";
 import { Subscription } from "./subscription.ts";
 import type { Cache, CacheOptions } from "./types.ts";
 
@@ -33,9 +32,8 @@ export class Client {
     if (this.#open.size >= CACHES_MAX) {
       throw new RangeError(`weft: ${CACHES_MAX} caches are open; use fewer, with prefixed keys`);
     }
-    const outbox = new Outbox(this.#agent, name);
     const forget = (): unknown => this.#open.delete(name);
-    const cache = new CoherentCache<V>(name, settings, this.#subscription, outbox, forget);
+    const cache = new CoherentCache<V>(name, settings, this.#agent, this.#subscription, forget);
     this.#open.set(name, { cache, settings });
     return cache;
   }

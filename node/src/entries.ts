@@ -3,6 +3,7 @@
 import { LRUCache } from "lru-cache";
 
 import type { Change } from "./changes.ts";
+import type { Guard } from "./guard.ts";
 import { matcherOf } from "./pattern.ts";
 
 /** Callers share a load for this long, because it may have hung. Each successor gets twice that. */
@@ -12,6 +13,8 @@ const SHARED_MS = 30_000;
 export interface Entry<V> {
   readonly key: string;
   readonly tags: readonly string[];
+  /** Loads are numbered in the order in which they begin. */
+  readonly number: number;
   readonly promise: Promise<V>;
   resolve(value: V): void;
   reject(error: unknown): void;
@@ -25,21 +28,50 @@ export class Entries<V> {
   readonly stored: LRUCache<string, Entry<V>>;
   readonly loading = new Map<string, Entry<V>>();
   readonly #tagged = new Map<string, Set<Entry<V>>>();
+  readonly #guards = new Set<Guard>();
+  #loads = 0;
 
   constructor(capacity: number) {
     this.stored = new LRUCache({ max: capacity, dispose: (entry) => this.#untag(entry) });
   }
 
-  /** Registers a load, which replaces the key's expired value or overdue load. */
+  /** Starts to keep the uncommitted rows of a write from other callers. */
+  addGuard(guard: Guard): Guard {
+    guard.firstLoad = this.#loads;
+    this.#guards.add(guard);
+    return guard;
+  }
+
+  /** Removes what the guard covers and was loaded since `addGuard`. Older values stay. */
+  removeGuard(guard: Guard): void {
+    this.#guards.delete(guard);
+    if (this.#loads > guard.firstLoad) {
+      this.invalidate(guard.changes.toList(), guard.firstLoad);
+    }
+  }
+
+  /** Counts a load for every open write. Returns whether it may be neither stored nor shared. */
+  isPrivate(key: string, tags: readonly string[]): boolean {
+    let isPrivate = false;
+    for (const guard of this.#guards) {
+      isPrivate = guard.makesPrivate(key, tags) || isPrivate;
+    }
+    return isPrivate;
+  }
+
+  /** Registers a load, which replaces the key's value or load: an expired one, or one without tags. */
   begin(key: string, tags: readonly string[]): Entry<V> {
-    const overdue = this.loading.get(key);
+    const now = performance.now();
+    const replaced = this.loading.get(key);
+    const overdue = replaced && now >= replaced.expiresAt ? replaced : undefined;
     const sharedMs = overdue ? 2 * overdue.sharedMs : SHARED_MS;
     const { promise, resolve, reject } = Promise.withResolvers<V>();
-    const expiresAt = performance.now() + sharedMs;
-    const entry = { key, tags, promise, resolve, reject, sharedMs, expiresAt };
-    if (overdue) {
+    const expiresAt = now + sharedMs;
+    const number = this.#loads++;
+    const entry = { key, tags, number, promise, resolve, reject, sharedMs, expiresAt };
+    if (replaced) {
       promise.then(
-        (value) => overdue.resolve(value),
+        (value) => replaced.resolve(value),
         () => undefined,
       );
     }
@@ -64,30 +96,43 @@ export class Entries<V> {
     this.stored.set(entry.key, entry);
   }
 
-  invalidate(change: Change): void {
-    switch (change.kind) {
-      case "key":
-        return change.texts.forEach((key) => this.#remove(key));
-      case "tag":
-        for (const tag of change.texts) {
-          this.#tagged.get(tag)?.forEach(({ key }) => this.#remove(key));
+  /** Removes the entries that the changes cover, from the load with the number `firstLoad` on. */
+  invalidate(changes: readonly Change[], firstLoad = 0): void {
+    for (const change of changes) {
+      for (const key of this.#keysOf(change)) {
+        const entry = this.loading.get(key) ?? this.stored.peek(key);
+        if (entry && entry.number >= firstLoad) {
+          this.#remove(key);
         }
-        return;
-      case "prefix":
-        return this.#removeIf((key) => change.texts.some((prefix) => key.startsWith(prefix)));
-      case "pattern": {
-        const matchers = change.texts.map(matcherOf);
-        return this.#removeIf((key) => matchers.some((matches) => matches(key)));
       }
-      case "all":
-        // The storage's own `clear` takes time in proportion to its capacity.
-        return this.#removeIf(() => true);
     }
   }
 
-  #removeIf(matches: (key: string) => boolean): void {
-    const keys = [...this.stored.keys(), ...this.loading.keys()];
-    keys.filter(matches).forEach((key) => this.#remove(key));
+  #keysOf(change: Change): readonly string[] {
+    switch (change.kind) {
+      case "key":
+        return change.texts;
+      case "tag": {
+        const keys: string[] = [];
+        for (const tag of change.texts) {
+          this.#tagged.get(tag)?.forEach(({ key }) => keys.push(key));
+        }
+        return keys;
+      }
+      case "prefix":
+        return this.#keys().filter((key) => change.texts.some((prefix) => key.startsWith(prefix)));
+      case "pattern": {
+        const matchers = change.texts.map(matcherOf);
+        return this.#keys().filter((key) => matchers.some((matches) => matches(key)));
+      }
+      case "all":
+        // The storage's own `clear` takes time in proportion to its capacity.
+        return this.#keys();
+    }
+  }
+
+  #keys(): string[] {
+    return [...this.stored.keys(), ...this.loading.keys()];
   }
 
   #remove(key: string): void {

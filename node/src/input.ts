@@ -35,9 +35,12 @@ export function settingsOf(options: CacheOptions): Settings {
   }
   if (
     repeatAfter !== undefined &&
+    repeatAfter !== 0 &&
     (typeof repeatAfter !== "number" || !(repeatAfter >= 100 && repeatAfter <= 60_000))
   ) {
-    throw new RangeError("weft: repeatAfter must be a number of milliseconds from 100 to 60,000");
+    throw new RangeError(
+      "weft: repeatAfter must be 0, or a number of milliseconds from 100 to 60,000",
+    );
   }
   return { capacity, ttl, repeatAfter };
 }

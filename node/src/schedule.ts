@@ -13,6 +13,11 @@ const slots = new Map<number, Map<Task, Changes>>();
 
 /** Passes `changes` to `task` after the delay, together with others that are due then. */
 export function later(delayMs: number, task: Task, changes: readonly Change[]): void {
+  slotAfter(delayMs, task).add(changes);
+}
+
+/** Returns the set that `task` gets after the delay. */
+export function slotAfter(delayMs: number, task: Task): Changes {
   const width = Math.min(Math.max(delayMs / 10, SLOT_MIN_MS), SLOT_MAX_MS);
   const now = performance.now();
   const due = Math.ceil((now + delayMs) / width) * width;
@@ -20,7 +25,7 @@ export function later(delayMs: number, task: Task, changes: readonly Change[]): 
     setTimeout(run, Math.ceil(due - now), due).unref();
     return new Map();
   });
-  slot.getOrInsertComputed(task, () => new Changes()).add(changes);
+  return slot.getOrInsertComputed(task, () => new Changes());
 }
 
 function run(due: number): void {

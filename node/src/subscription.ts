@@ -9,10 +9,17 @@ const SILENCE_MAX_MS = 3_000;
 /** How long calls wait for a connection that has no known problem, before they bypass the cache. */
 const CONNECT_WAIT_MS = 500;
 
+/** How a cache handles the stream. */
+export interface Listener {
+  /** `isConnecting` marks a clear that only stands for what happened before a connection. */
+  apply(changes: readonly Change[], isConnecting: boolean): void;
+  /** Called at the first ping of each connection. */
+  onConnected(): void;
+}
+
 /** A cache's side of the subscription. */
-export interface Subscriber {
+export interface Subscriber extends Listener {
   readonly namespace: string;
-  readonly apply: (changes: readonly Change[]) => void;
   /** Until when the cache may serve and store, on the clock of `performance.now`. */
   liveUntil: number;
   /** Whether it has yet to get a ping, and so has missed all earlier invalidations. */
@@ -22,6 +29,8 @@ export interface Subscriber {
 export class Subscription {
   /** Why the caches cannot be used. `undefined` also while a first attempt to connect runs. */
   problem: string | undefined;
+  /** The ID under which the agent keeps this process's intents, while the stream lasts. */
+  client: string = crypto.randomUUID();
   readonly #agent: Agent;
   readonly #subscribers = new Map<string, Subscriber>();
   #stream: AbortController | undefined;
@@ -34,8 +43,8 @@ export class Subscription {
     this.#agent = agent;
   }
 
-  add(namespace: string, apply: Subscriber["apply"]): Subscriber {
-    const subscriber = { namespace, apply, liveUntil: 0, isNew: true };
+  add(namespace: string, listener: Listener): Subscriber {
+    const subscriber = { ...listener, namespace, liveUntil: 0, isNew: true };
     this.#subscribers.set(namespace, subscriber);
     this.#restart();
     return subscriber;
@@ -44,6 +53,12 @@ export class Subscription {
   remove(subscriber: Subscriber): void {
     subscriber.liveUntil = 0;
     this.#subscribers.delete(subscriber.namespace);
+    this.#restart();
+  }
+
+  /** Takes a new ID, so that the agent puts any intent of the old one in doubt. */
+  changeClient(): void {
+    this.client = crypto.randomUUID();
     this.#restart();
   }
 
@@ -77,20 +92,28 @@ export class Subscription {
 
   #follow(signal: AbortSignal): Promise<void> {
     let pingedAt = 0;
+    let isConnecting = true;
     return follow(
       {
         silenceMaxMs: SILENCE_MAX_MS,
         startTimer: (task, milliseconds) => setTimeout(task, milliseconds).unref(),
         connect: (connection) => {
           pingedAt = performance.now();
-          return this.#agent.events([...this.#subscribers.keys()], this.#cursor, connection.signal);
+          isConnecting = true;
+          const namespaces = [...this.#subscribers.keys()];
+          const request = { namespaces, cursor: this.#cursor, client: this.client };
+          return this.#agent.events(request, connection.signal);
         },
         receive: (id, data) => {
           // The events of a process that was suspended are of any age, and so are its pings.
           if (performance.now() > pingedAt + SILENCE_MAX_MS) {
             throw new Error("the stream is overdue");
           }
-          const isPing = this.#handle(data);
+          const isPing = this.#handle(data, isConnecting);
+          if (isPing && isConnecting) {
+            isConnecting = false;
+            this.#subscribers.forEach((subscriber) => subscriber.onConnected());
+          }
           pingedAt = isPing ? performance.now() : pingedAt;
           this.#cursor = id;
           return isPing;
@@ -110,13 +133,13 @@ export class Subscription {
   }
 
   /** Applies an event, and returns whether it is a ping. Whatever is not understood clears. */
-  #handle(data: string): boolean {
+  #handle(data: string, isConnecting: boolean): boolean {
     const { format, type, changes, may_cache, problem } = parse(data);
     if (format === 1 && type === "ping") {
       for (const subscriber of this.#subscribers.values()) {
         if (subscriber.isNew && may_cache === true) {
           subscriber.isNew = false;
-          subscriber.apply(ALL);
+          subscriber.apply(ALL, true);
         }
         subscriber.liveUntil = may_cache === true ? performance.now() + SILENCE_MAX_MS : 0;
       }
@@ -128,10 +151,11 @@ export class Subscription {
       for (const { namespace, kind, texts } of changes) {
         const known = KINDS.find((known) => known === kind);
         const isUnderstood = known !== undefined && isListOf(texts, isText);
-        this.#subscribers.get(namespace)?.apply(isUnderstood ? [{ kind: known, texts }] : ALL);
+        const change = isUnderstood ? [{ kind: known, texts }] : ALL;
+        this.#subscribers.get(namespace)?.apply(change, false);
       }
     } else {
-      this.#subscribers.forEach((subscriber) => subscriber.apply(ALL));
+      this.#subscribers.forEach((subscriber) => subscriber.apply(ALL, isConnecting));
     }
     return false;
   }

@@ -16,9 +16,10 @@ export interface CacheOptions {
    */
   ttl?: number | undefined;
   /**
-   * Milliseconds, from 100 to 60,000, after which each invalidation is applied again. This covers
-   * loads from a lagging database replica, and a writer that is killed during `changing`. It must
-   * exceed the lag plus the duration of a write, and be set in every process. Off by default.
+   * Milliseconds, from 100 to 60,000, after which each invalidation is applied again, or 0 for never.
+   * This covers loads from a lagging database replica. By default, a cache repeats after five
+   * seconds, and skips what does not fit into its queue. With an explicit delay, it clears itself
+   * instead, and also that long after it has connected.
    */
   repeatAfter?: number | undefined;
 }
@@ -29,15 +30,26 @@ export interface TagOptions {
   tags?: readonly string[] | undefined;
 }
 
+/** An open write, which `changing` passes to its function. */
+export interface Write {
+  /**
+   * Declares that the write has changed nothing and cannot still commit, as after a rollback or a
+   * failure to connect. When the function ends, by returning or throwing, nothing is invalidated.
+   */
+  readonly cancel: () => void;
+}
+
 /** The state of a cache in this process. Each call of `getOrLoad` is a hit, a miss or a bypass. */
 export interface Stats {
   hits: number;
   /** Calls that started a load or shared one. */
   misses: number;
-  /** Calls that ran their loaders without the cache: during a `problem`, or inside `changing`. */
+  /** Calls that ran their loaders without the cache: during a `problem`, or because of a write. */
   bypasses: number;
   /** Stored values, including expired ones that have not been replaced. */
   entries: number;
+  /** Keys, tags and patterns that the default repeat has skipped, because its queue was full. */
+  droppedRepeats: number;
   /** Why nothing is cached now, or `undefined` if the cache works. */
   problem: string | undefined;
 }
@@ -57,28 +69,29 @@ export interface Cache<V> {
    * not cached. Callers share the value, and must not change it.
    *
    * Concurrent misses share one load. The entry has the tags of its first caller, and a hit adds
-   * none. If its key or a tag is invalidated during the load, the result is not stored, and later
-   * callers start another. A caller also starts another after 30 s, or twice that for each further
-   * unfinished load. Its result then goes to the waiting callers too.
+   * none. If it has no tags, a caller that names some loads it again. If its key or a tag is
+   * invalidated during the load, the result is not stored, and later callers start another. A caller
+   * also starts another after 30 s, or twice that for each further unfinished load. Its result then
+   * goes to the waiting callers too.
    */
   getOrLoad(key: Key, loader: () => V | PromiseLike<V>, options?: TagOptions): Promise<V>;
 
   /**
-   * Invalidates the keys and tags, calls `write`, and invalidates them again. Returns the result of
-   * `write`, which must include its commit.
+   * Calls `write`, which must include its commit, and then invalidates the keys and tags. Returns the
+   * result of `write`. If this process dies meanwhile, the agent invalidates them, and if the agent
+   * dies too, another peer does.
    *
    * Inside `write`, reads bypass all caches, and invalidations are repeated at its end. That follows
-   * `AsyncLocalStorage`, so wrap a driver's callbacks in `AsyncLocalStorage.bind`, or use promises.
-   * Otherwise a load there can share an uncommitted row until `write` ends.
+   * `AsyncLocalStorage`, which a driver's callbacks can lose. So the first eight loads elsewhere of
+   * each key, and of the tags, are neither stored nor shared, and later ones are removed at the end.
    *
-   * If `write` fails, the database may still commit, so the invalidation is repeated for 36 s, while
-   * this process or its agent runs. If the first invalidation cannot be delivered, `write` is not
-   * called, and the error has the `code` `WEFT_NOT_WRITTEN`. `WEFT_UNDELIVERED` means that `write`
-   * succeeded.
+   * If `write` fails, the database may still commit, so the invalidation is repeated for 36 s, unless
+   * it has called {@link Write.cancel}. If the agent is unavailable, `write` is not called, and the
+   * error has the `code` `WEFT_NOT_WRITTEN`. `WEFT_UNDELIVERED` means that `write` succeeded.
    */
   changing<T>(
     keys: Key | readonly Key[],
-    write: () => T | PromiseLike<T>,
+    write: (write: Write) => T | PromiseLike<T>,
     options?: TagOptions,
   ): Promise<T>;
 

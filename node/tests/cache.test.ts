@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { readFileSync } from "node:fs";
-import { test } from "node:test";
+import { mock, test } from "node:test";
 
-import type { Cache, CacheOptions, Key } from "weft-mesh";
+import type { Cache, CacheOptions, Key, Write } from "weft-mesh";
 
 import type { Client } from "../src/client.ts";
 import { matcherOf } from "../src/pattern.ts";
@@ -39,6 +39,17 @@ class Process extends World {
     return missing;
   }
 
+  /** Reads a key twice a step for this long, and returns the number of loads. */
+  async hammer(key: Key, milliseconds: number, tags?: string[]): Promise<number> {
+    let loads = 0;
+    const load = (): Promise<number> => sleep(10).then(() => ++loads);
+    for (let left = milliseconds; left > 0; left -= 10) {
+      [1, 2].forEach(() => void this.users.getOrLoad(key, load, { tags }));
+      await this.advance(10);
+    }
+    return loads;
+  }
+
   receive(text: string | Uint8Array): Promise<void> {
     this.agent.injected.push(Buffer.from(text));
     return this.advance(20);
@@ -56,6 +67,7 @@ test("concurrent misses share a load from the first call on, and errors are not 
     misses: 3,
     bypasses: 0,
     entries: 1,
+    droppedRepeats: 0,
     problem: undefined,
   });
 
@@ -293,13 +305,192 @@ test("repeatAfter removes what was loaded from a lagging replica", async () => {
   assert.equal(it.agent.requests, 0);
 });
 
+test("by default an invalidation is repeated once after five seconds, and a connection is not", async () => {
+  using it = new Process();
+  await it.missing(["a", "b"]);
+  it.log.push({ namespace: "users", keys: ["a"] });
+  await it.advance(4_900);
+  assert.deepEqual(await it.missing(["a", "b"]), ["a"]);
+  await it.advance(700);
+  assert.deepEqual(await it.missing(["a", "b"]), ["a"]);
+  await it.advance(10_000);
+  assert.deepEqual(await it.missing(["a", "b"]), []);
+
+  it.agent.state = "killed";
+  it.log.push({ namespace: "users", keys: ["a"] });
+  await it.advance(100);
+  it.agent.restart();
+  await it.advance(1_000);
+  assert.deepEqual(await it.missing(["a", "b"]), ["a", "b"]);
+  await it.advance(10_000);
+  assert.deepEqual(await it.missing(["a", "b"]), []);
+
+  await it.finish(it.users.clear());
+  await it.missing(["a"]);
+  await it.advance(5_600);
+  assert.deepEqual(await it.missing(["a"]), ["a"], "a real clear is repeated");
+});
+
+test("repeatAfter: 0 repeats nothing", async () => {
+  using it = new Process({ repeatAfter: 0 });
+  await it.finish(it.users.invalidate("a"));
+  await it.missing(["a"]);
+  await it.advance(10_000);
+  assert.deepEqual(await it.missing(["a"]), []);
+});
+
+test("a full queue drops default repeats, but clears a cache with an explicit delay", async () => {
+  for (const repeatAfter of [undefined, 5_000]) {
+    using it = new Process({ repeatAfter });
+    await it.advance(6_000);
+    const send = async (kind: string, first: number, count: number): Promise<void> => {
+      const texts = Array.from({ length: count }, (_, index) => `${first + index}`);
+      const changes = [{ namespace: "users", kind, texts }];
+      await it.receive(`data: ${JSON.stringify({ format: 1, type: "invalidate", changes })}\n\n`);
+    };
+    await it.missing(["unchanged"]);
+    // 12,000 tags a second.
+    for (let step = 0; step < 400; step++) {
+      await send("tag", step * 240, 240);
+    }
+    assert.equal(it.users.stats().droppedRepeats, 0);
+    for (let step = 0; step < 40; step++) {
+      await send("key", step * 50_000, 50_000);
+    }
+    await it.advance(6_000);
+    assert.deepEqual(await it.missing(["unchanged"]), repeatAfter ? ["unchanged"] : []);
+    assert.equal(it.users.stats().droppedRepeats >= 1_900_000, !repeatAfter);
+
+    await send("key", 1, 1);
+    await it.missing(["1"]);
+    await it.advance(5_600);
+    assert.deepEqual(await it.missing(["1"]), ["1"], "the queue has room again");
+  }
+});
+
+test("a successful write costs its own process two loads of a hot key, and none of another", async () => {
+  for (const tags of [undefined, ["t"]]) {
+    using it = new Process();
+    await it.get("hot", tags);
+    await it.get("other");
+    void it.users.changing(tags ? [] : "hot", () => sleep(200), { tags });
+    assert.equal(await it.hammer("hot", 200, tags), 0, "hits continue");
+    assert.equal(await it.hammer("hot", 7_000, tags), 2);
+    assert.deepEqual(await it.missing(["other"]), []);
+  }
+});
+
+test("a load waits only briefly for the delivery of its own process's invalidation", async () => {
+  using it = new Process();
+  await it.get("a");
+  it.agent.state = "frozen";
+  const delivered = it.users.invalidate("a");
+  assert.equal(await it.hammer("a", 200), 1);
+  it.agent.state = "up";
+  await it.finish(delivered);
+});
+
+test("a hot key under overlapping writes is loaded at most twelve times a write", async () => {
+  for (const intervalMs of [50, 300, 1_000]) {
+    using it = new Process();
+    let loads = 0;
+    for (let write = 0; write < 20; write++) {
+      void it.users.changing("hot", ({ cancel }) =>
+        sleep(3 * intervalMs).then(() => write % 4 === 3 && cancel()),
+      );
+      loads += await it.hammer("hot", intervalMs);
+    }
+    loads += await it.hammer("hot", 10_000);
+    assert.ok(loads <= 12 * 20, `${loads} loads`);
+  }
+});
+
+test("cancelled writes in a database outage cause no reload and no failed read", async () => {
+  using it = new Process();
+  await it.get(1, ["t"]);
+  const refuse = (): never => assert.fail("the database is down");
+  for (let attempt = 0; attempt < 20; attempt++) {
+    const write = async ({ cancel }: Write): Promise<void> => {
+      await sleep(500);
+      cancel();
+      refuse();
+    };
+    const failure = assert.rejects(it.users.changing(1, write, { tags: ["t"] }), /is down/);
+    await it.advance(300);
+    assert.equal(await it.users.getOrLoad(1, refuse), 1);
+    await it.finish(failure);
+  }
+  assert.equal(await it.finish(it.users.changing(1, ({ cancel }) => (cancel(), "none"))), "none");
+  await it.advance(40_000);
+  assert.equal(await it.users.getOrLoad(1, refuse), 1);
+  assert.deepEqual([it.log, it.agent.requests, it.agent.openIntents], [[], 42, 0]);
+});
+
+test("a killed writer's open writes are invalidated, with what they invalidated inside", async () => {
+  using it = new Process();
+  const pages = it.client.cache("pages", {});
+  await it.finish(it.users.changing("ended", () => undefined));
+  void it.users.changing("open", async () => {
+    await pages.changing("nested", () => undefined);
+    await pages.invalidateTag("inside");
+    // Each of these replaces the stream.
+    await it.client.cache("teams", {}).close();
+    await new Promise(() => undefined);
+  });
+  await it.advance(3_000);
+  assert.equal(it.log.splice(0).length, 3);
+  it.agent.killClient();
+  await it.advance(1_100);
+  const texts = it.log.flatMap(({ keys = [], tags = [] }) => [...keys, ...tags]);
+  assert.deepEqual(texts, ["open", "nested", "inside"]);
+});
+
+test("a request that times out leaves no intent open, even if it arrives later", async () => {
+  using it = new Process();
+  await it.get(1);
+  const invalidate = mock.method(it.agent, "invalidate");
+  it.agent.state = "frozen";
+  void sleep(4_000).then(() => (it.agent.state = "up"));
+  await it.finish(it.users.changing(1, () => undefined));
+  await it.finish(it.agent.invalidate(...invalidate.mock.calls[0]!.arguments));
+  await it.advance(1_100);
+  assert.equal(it.agent.openIntents, 0);
+});
+
+test("concurrent and large writes share requests that the agent accepts", async () => {
+  using it = new Process();
+  await it.get(1);
+  const keys = (count: number): number[] => Array.from({ length: count }, (_, key) => key);
+  await it.finish(Promise.all(keys(300).map((key) => it.users.changing(key, () => undefined))));
+  assert.equal(it.agent.requests, 4);
+  const open = (count: number): Promise<number> =>
+    it.finish(it.users.changing(keys(count), () => it.agent.openIntents));
+  assert.deepEqual([await open(25_000), await open(100_001), await open(0)], [3, 1, 0]);
+  assert.equal(it.agent.openIntents, 0);
+});
+
+test("a call that names tags gets neither the value nor the load of one that names none", async () => {
+  using it = new Process();
+  assert.deepEqual([await it.get("a"), await it.get("a", ["t"])], [1, 2]);
+  assert.deepEqual(
+    [await it.get("a"), await it.get("a", ["t"]), await it.get("a", ["u"])],
+    [2, 2, 2],
+  );
+  await it.finish(it.users.invalidateTag("t"));
+  assert.equal(await it.get("a", ["t"]), 3);
+
+  const plain = it.users.getOrLoad("b", () => sleep(100).then(() => -1));
+  assert.equal(await it.get("b", ["u"]), 4);
+  await it.finish(Promise.all([plain, sleep(200)]));
+  assert.deepEqual([await it.get("b"), await it.get("b", ["u"])], [4, 4]);
+});
+
 test("changing tells whether its write ran, and an undelivered invalidation is kept", async () => {
   using it = new Process();
+  await it.get(1);
   assert.equal(await it.finish(it.users.changing([1, 2], () => "done", { tags: ["t"] })), "done");
-  assert.deepEqual(
-    it.log.splice(0),
-    Array(2).fill({ namespace: "users", keys: ["1", "2"], tags: ["t"] }),
-  );
+  assert.deepEqual(it.log.splice(0), [{ namespace: "users", keys: ["1", "2"], tags: ["t"] }]);
+  assert.deepEqual([it.agent.requests, it.agent.openIntents], [2, 0]);
   const kill = (): unknown => (it.agent.state = "killed");
   await assert.rejects(it.finish(it.users.changing(3, kill)), {
     code: "WEFT_UNDELIVERED",
@@ -311,7 +502,8 @@ test("changing tells whether its write ran, and an undelivered invalidation is k
   await assert.rejects(it.finish(it.users.close()), { code: "WEFT_UNDELIVERED" });
   it.agent.restart();
   await it.advance(1_000);
-  assert.deepEqual(it.log.at(-1)?.keys?.toSorted(), ["3", "4"]);
+  assert.deepEqual(it.log.at(-1)?.keys, ["3"]);
+  assert.equal(it.agent.openIntents, 0);
 });
 
 test("an invalidation outlasts a short restart", async () => {
@@ -322,12 +514,12 @@ test("an invalidation outlasts a short restart", async () => {
   assert.deepEqual(it.log, [{ namespace: "users", all: true }]);
 });
 
-test("a failed write is invalidated twelve times, and then no more", async () => {
+test("a failed write is invalidated ten times, and then no more", async () => {
   using it = new Process();
   await assert.rejects(it.finish(it.users.changing(1, () => assert.fail("timeout"))), /timeout/);
   await it.advance(60_000);
-  // One before the write, two at its failure, seven from the agent and two from the client.
-  assert.equal(it.log.length, 12);
+  // One at its failure, seven from the agent and two from the client.
+  assert.deepEqual([it.log.length, it.agent.openIntents], [10, 0]);
 });
 
 test("a write that fails during an outage is published in doubt after the agent restarts", async () => {
@@ -343,15 +535,35 @@ test("a write that fails during an outage is published in doubt after the agent 
   assert.deepEqual(inDoubt, [["1"]]);
 });
 
-test("a row that a driver's callback loads inside changing does not outlast a rollback", async () => {
-  using it = new Process();
-  const outside = AsyncLocalStorage.snapshot();
-  const transaction = async (): Promise<void> => {
-    await outside(() => it.users.getOrLoad(1, () => -1));
-    assert.equal(it.users.stats().entries, 1, "the callback has lost the context");
-  };
-  await it.finish(it.users.changing(1, transaction));
-  assert.equal(await it.get(1), 1);
+test("the first eight loads of a driver's callback are private, and no later one outlives the write", async () => {
+  const endings = [({ cancel }: Write) => cancel(), () => undefined, () => assert.fail()];
+  for (const ending of endings) {
+    for (const tags of [undefined, ["t"]]) {
+      using it = new Process();
+      const outside = AsyncLocalStorage.snapshot();
+      const load = (key: Key, row: number | Promise<number>): Promise<number> =>
+        outside(() => it.users.getOrLoad(key, () => row, { tags }));
+      const transaction = async (write: Write): Promise<void> => {
+        const entries = [];
+        for (let count = 0; count < 9; count++) {
+          await load(1, -1);
+          entries.push(it.users.stats().entries);
+        }
+        seen = entries.join("");
+        // The last of these is shared, and still runs when the write ends.
+        const slow = sleep(500).then(() => -1);
+        Array.from({ length: 9 }, () => void load(2, slow));
+        ending(write);
+      };
+      let seen = "";
+      await it.finish(
+        Promise.allSettled([it.users.changing(tags ? [] : [1, 2], transaction, { tags })]),
+      );
+      assert.equal(seen, "000000001");
+      await it.advance(600);
+      assert.deepEqual([await it.get(1), await it.get(2)], [1, 2]);
+    }
+  }
 });
 
 test("a nested cache ends right, in whichever order an outage's invalidations are delivered", async () => {

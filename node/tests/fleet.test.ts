@@ -90,7 +90,8 @@ suite("a fleet (needs root)", () => {
 
   before(async () => {
     await fleet.start();
-    nodes = HOSTS.map((host) => fleet.node(host));
+    // A repeat would hide a load that was wrongly stored. writes.test.ts has the defaults.
+    nodes = HOSTS.map((host) => fleet.node(host, { REPEAT_AFTER: "0" }));
     [first, second, third] = nodes as [Child, Child, Child];
     [python, rust] = [fleet.python(0), fleet.rust(1)];
     all = [...nodes, python, rust];
@@ -114,19 +115,20 @@ suite("a fleet (needs root)", () => {
 
   test("a write that bypasses Weft stays stale, until `weft invalidate` names it", async () => {
     const others = [1_999];
-    for (const flags of [
-      ["1900"],
-      ["--tag", "user:1900"],
-      ["--prefix", "190"],
-      ["--pattern", "19?0"],
-    ]) {
-      await converge([1_900, ...others]);
-      await change([1_900]);
+    // Each has its own row, which the repeats of the earlier ones do not cover.
+    for (const [id, flags] of [
+      [1_900, ["1900"]],
+      [1_911, ["--tag", "user:1911"]],
+      [1_922, ["--prefix", "192"]],
+      [1_933, ["--pattern", "19?3"]],
+    ] as const) {
+      await converge([id, ...others]);
+      await change([id]);
       for (const worker of all) {
-        assert.notDeepEqual((await send(worker, "read", [1_900])).versions, await truth([1_900]));
+        assert.notDeepEqual((await send(worker, "read", [id])).versions, await truth([id]));
       }
       await fleet.weft(1, "invalidate", "--namespace", "users", ...flags);
-      await converge([1_900]);
+      await converge([id]);
       assert.deepEqual(await converge(others, nodes), [0, 0, 0], flags.join(" "));
     }
   });
@@ -167,23 +169,19 @@ suite("a fleet (needs root)", () => {
     assert.deepEqual(await converge(unchanged, nodes), [0, 0, 0]);
   });
 
-  test("with repeatAfter, a writer can be killed after its commit", async () => {
-    const [writer, ...readers] = HOSTS.map((host) => fleet.node(host, { REPEAT_AFTER: "10000" }));
-    const [id, probe] = [newIds(1), newIds(1)];
-    // A new cache is emptied once, which must not be what repairs the value.
-    await converge(probe, readers);
-    await change(probe);
-    await converge(probe, readers);
-    await send(writer!, "hold-commit", id);
-    await converge(id, readers);
-    await assert.rejects(send(writer!, "release"), /has ended/);
-    assert.deepEqual(await truth(id), [1]);
-    await converge(id, readers);
-    await Promise.all(readers.map((it) => it.stop()));
+  test("a writer that is killed after its commit leaves no language stale", async () => {
+    const [writer, ids, unchanged] = [fleet.node(1), newIds(), newIds()];
+    await converge([...ids, ...unchanged], [...all, writer]);
+    await send(writer, "hold-write", ids);
+    assert.deepEqual(await converge(ids), [0, 0, 0, 0, 0]);
+    await change(ids);
+    await writer.stop();
+    await converge(ids);
+    assert.deepEqual(await converge(unchanged), [0, 0, 0, 0, 0]);
   });
 
   test("a source's changes reach Node.js", async () => {
-    const readers = HOSTS.map((host) => fleet.node(host, { TABLE: "orders" }));
+    const readers = HOSTS.map((host) => fleet.node(host, { TABLE: "orders", REPEAT_AFTER: "0" }));
     const [ids, unchanged] = [newIds(), newIds()];
     // The first change shows that the source has begun.
     for (const round of [0, 1, 2]) {

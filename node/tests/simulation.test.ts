@@ -2,6 +2,7 @@
 // database's history judges every read, and must catch each injected bug.
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 
 import { type Bug, ModelAgent, World, compile, seeded, sleep } from "./support/world.ts";
@@ -9,27 +10,43 @@ import { type Bug, ModelAgent, World, compile, seeded, sleep } from "./support/w
 const KEYS = Array.from({ length: 12 }, (_, key) => key);
 /** Three missing pings, and the time that a ping or an invalidation takes. */
 const STALE_MS_MAX = 3_100;
+/** The lag of the replica that loads read in every fourth run, and the time until its repeat. */
+const LAG_MS = 300;
+const REPEAT_MS = 5_500;
+/** No other caller may get the first. The second is loaded too often to be kept from them. */
 const UNCOMMITTED = -1;
+const SHARED_UNCOMMITTED = -2;
 const SEEDS_PER_BUG = 40;
 
 const BUGS: Record<string, Bug> = {
   "stores an invalidated load": ["entries.ts", "this.loading.get(entry.key) !== entry", "false"],
   "ignores tags": ["entries.ts", "this.#tagged.get(tag)?.forEach", "[].forEach"],
-  "ignores resets": ["subscription.ts", "(subscriber) => subscriber.apply(ALL)", "() => 0"],
+  "ignores resets": [
+    "subscription.ts",
+    "(subscriber) => subscriber.apply(ALL, isConnecting)",
+    "() => 0",
+  ],
   "ignores the verdict": ["subscription.ts", "liveUntil = may_cache === true", "liveUntil = true"],
   "serves without pings": ["cache.ts", "now < this.#subscriber.liveUntil && ", ""],
   "leaves failed writes to an agent that is killed": ["writer.ts", "[34, 36]", "[]"],
-  "forgets undelivered changes": [
-    "outbox.ts",
-    "(error) {\n        this.#queued.add(changes);",
-    "(error) {",
-  ],
+  "forgets undelivered changes": ["outbox.ts", "this.#queued.add(batch.changes);", ""],
   "shares uncommitted rows": ["writer.ts", "openWrites > 0", "false"],
   "waits for its own echo": [
     "writer.ts",
-    "this.#apply(changes);\n    this.#outbox",
+    "this.#entries.invalidate(changes);\n    this.#outbox",
     "this.#outbox",
   ],
+  "opens no intent": [
+    "writer.ts",
+    "if (guard.changes.add(changes))",
+    "if (guard.changes.add(changes) && false)",
+  ],
+  "leaves its intents to an agent that restarts": ["cache.ts", "this.#outbox.beginAgain()", "0"],
+  "never resolves an intent": ["outbox.ts", "this.#ending.push(intent.id);", ""],
+  "repeats nothing by default": ["repeats.ts", "!isConnecting", "false"],
+  "shares a callback's load": ["guard.ts", "PRIVATE_LOADS = 8", "PRIVATE_LOADS = 0"],
+  "keeps rolled-back rows": ["entries.ts", "this.#loads > guard.firstLoad", "false"],
+  "serves an entry without the caller's tags": ["cache.ts", "entry.tags.length > 0", "true"],
 };
 
 function seeds(): number[] {
@@ -50,6 +67,15 @@ async function simulate(
   const below = (limit: number): number => Math.floor(random() * limit);
   const violations: string[] = [];
   const rows = KEYS.map(() => 0);
+  const hasLag = seed % 4 === 3;
+  const replica = hasLag ? [...rows] : rows;
+  const commit = (key: number): number => {
+    const version = ++rows[key]!;
+    void sleep(LAG_MS).then(() => (replica[key] = Math.max(replica[key]!, version)));
+    return version;
+  };
+  /** Runs a function as a driver runs a callback. */
+  const withoutContext = AsyncLocalStorage.snapshot();
   /** For each key, the versions whose writers were told of their delivery, and when. */
   const confirmed = KEYS.map((): { version: number; at: number }[] => []);
   const tagsOf = (key: number): { tags: string[] } => ({ tags: [`group:${key % 4}`] });
@@ -59,52 +85,97 @@ async function simulate(
     const cache = start(agent).cache<number>("rows", { ttl: Infinity, capacity: 10 + below(5) });
     /** The versions for which this process has begun an invalidation. */
     const own = KEYS.map(() => 0);
-    return { agent, cache, own };
+    /** The open transactions whose rows other callers may get. */
+    const exposed = KEYS.map(() => 0);
+    return { agent, cache, own, exposed };
   });
   type Host = (typeof hosts)[number];
 
-  async function read({ cache, own }: Host, key: number): Promise<void> {
-    const old = confirmed[key]!.filter(({ at }) => at < Date.now() - STALE_MS_MAX);
-    const least = Math.max(own[key]!, ...old.map(({ version }) => version));
+  async function read({ cache, own, exposed }: Host, key: number): Promise<void> {
+    const horizon = Date.now() - STALE_MS_MAX - (hasLag ? REPEAT_MS : 0);
+    const old = confirmed[key]!.filter(({ at }) => at < horizon);
+    // A call without tags may miss the invalidation of a tag.
+    const options = below(8) === 0 ? undefined : tagsOf(key);
+    const versions = [hasLag ? 0 : own[key]!, ...old.map(({ version }) => version)];
+    const least = options ? Math.max(...versions) : 0;
+    const wasExposed = exposed[key]! > 0;
     const load = async (): Promise<number> => {
-      const version = rows[key]!;
+      const version = replica[key]!;
       await sleep(below(8) === 0 ? below(2_000) : below(50));
       return version;
     };
-    const version = await cache.getOrLoad(key, load, tagsOf(key));
-    if (version < least) {
+    const version = await cache.getOrLoad(key, load, options);
+    const isExcused = version === SHARED_UNCOMMITTED && (wasExposed || exposed[key]! > 0);
+    if (version < least && !isExcused) {
       violations.push(`at ${Date.now()}, key ${key} had version ${version} instead of ${least}`);
     }
   }
 
-  async function write({ cache, own }: Host, key: number): Promise<void> {
+  async function write({ cache, own, exposed }: Host, key: number): Promise<void> {
     let version = 0;
-    const commit = (): void => void (own[key] = version = ++rows[key]!);
+    const commitNow = (): void => void (own[key] = version = commit(key));
     const forms = [
-      () => (commit(), cache.invalidate(key)),
-      () => (commit(), cache.invalidateTag(tagsOf(key).tags)),
+      () => (commitNow(), cache.invalidate(key)),
+      () => (commitNow(), cache.invalidateTag(tagsOf(key).tags)),
       async () => {
         await cache.changing(key, async () => {
-          await cache.getOrLoad(key, () => UNCOMMITTED, tagsOf(key));
+          // The transaction may also have changed a row that the call does not name.
+          const other = below(KEYS.length);
+          await cache.getOrLoad(other, () => UNCOMMITTED, tagsOf(other));
           await sleep(below(300));
-          version = ++rows[key]!;
+          version = commit(key);
         });
         own[key] = Math.max(own[key]!, version);
       },
       () =>
+        cache.changing(key, async ({ cancel }) => {
+          const load = (row: number): Promise<number> =>
+            withoutContext(() => cache.getOrLoad(key, () => row, tagsOf(key)));
+          await load(UNCOMMITTED);
+          exposed[key]!++;
+          for (let loads = below(2) * 10; loads > 0; loads--) {
+            await load(SHARED_UNCOMMITTED);
+          }
+          await sleep(below(300));
+          exposed[key]!--;
+          cancel();
+        }),
+      () =>
         cache.changing(key, () => {
-          void sleep(below(30_000)).then(() => rows[key]!++);
+          void sleep(below(30_000)).then(() => commit(key));
           throw new Error("the statement timed out");
         }),
     ];
-    const [result] = await Promise.allSettled([forms[below(20) === 0 ? 3 : below(3)]!()]);
+    const [result] = await Promise.allSettled([forms[below(25) === 0 ? 4 : below(4)]!()]);
     if (result.status === "fulfilled") {
       confirmed[key]!.push({ version, at: Date.now() });
     }
   }
 
+  /** Starts a process that dies during its write, which the database commits up to 5 s later. */
+  async function writeAndDie(key: number): Promise<void> {
+    const agent = new ModelAgent(world);
+    const cache = start(agent).cache<number>("rows", {});
+    await cache.changing(key, async () => {
+      if (below(2) === 0) {
+        agent.state = "killed";
+        await sleep(100);
+        agent.restart();
+        await sleep(1_000);
+      }
+      agent.killClient();
+      await sleep(below(2) * below(5_000));
+      // The agent's rounds are then at most 4 s apart.
+      confirmed[key]!.push({ version: commit(key), at: Date.now() + 4_000 });
+      await new Promise(() => undefined);
+    });
+  }
+
   async function fail({ agent }: Host): Promise<void> {
-    const state = (agent.state = (["frozen", "killed", "cut off"] as const)[below(3)]!);
+    // By default, a cache does not repeat the invalidations from before its agent's restart.
+    const state = (agent.state = (["frozen", "cut off", "killed"] as const)[
+      below(hasLag ? 2 : 3)
+    ]!);
     await sleep(below(8_000));
     agent.state = "up";
     if (state === "killed") {
@@ -116,6 +187,9 @@ async function simulate(
     const [host, key, choice] = [hosts[below(3)]!, below(KEYS.length), below(200)];
     const canFail = hosts.every(({ agent }) => agent.state === "up");
     void (choice < 3 && canFail ? fail(host) : choice < 12 ? write(host, key) : read(host, key));
+    if (step % 500 === 499) {
+      void writeAndDie(key);
+    }
     await world.advance(20);
   }
   // Readers keep their caches full until every late commit has been covered.
@@ -123,10 +197,13 @@ async function simulate(
     hosts.forEach((host) => KEYS.forEach((key) => void read(host, key)));
     await world.advance(1_000);
   }
-  for (const { cache } of hosts) {
+  for (const { agent, cache } of hosts) {
+    if (agent.openIntents > 0) {
+      violations.push("an intent has outlived its write");
+    }
     assert.equal(cache.stats().problem, undefined);
     for (const key of KEYS.toReversed()) {
-      if ((await world.finish(cache.getOrLoad(key, () => rows[key]!))) !== rows[key]) {
+      if ((await world.finish(cache.getOrLoad(key, () => rows[key]!, tagsOf(key)))) !== rows[key]) {
         violations.push(`key ${key} has stayed stale`);
       }
     }

@@ -301,6 +301,10 @@ suite("a fleet of the release (needs root)", () => {
       context.diagnostic(`rolling back ${member.name}`);
       await replace(member, RELEASED);
     }
+    // An application can also be upgraded before its agent.
+    const early = workers.find((worker) => worker.language === "Node.js")!;
+    context.diagnostic(`upgrading ${early.name} beside an agent of the release`);
+    await replace(early, CURRENT);
     const changes = versions.reduce((sum, count) => sum + count);
     context.diagnostic(
       `${changes} writes of rows, and ${replicatedKeys.length} of replicated keys`,

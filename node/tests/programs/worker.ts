@@ -1,6 +1,7 @@
 // Reads and writes the table in TABLE through a cache without expiry. Each line of input has a command
 // and row IDs, and gets one line of JSON.
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { createInterface } from "node:readline";
 
 import pg from "pg";
@@ -16,15 +17,33 @@ let loads = 0;
 let gate = Promise.withResolvers<void>();
 const held: Promise<unknown>[] = [];
 
-function read(id: number, afterQuery?: () => Promise<void>): Promise<number> {
-  const load = async (): Promise<number> => {
-    loads++;
-    const query = `SELECT version FROM ${TABLE} WHERE id = $1`;
-    const { rows } = await db.query<{ version: number }>(query, [id]);
-    await afterQuery?.();
-    return rows[0]!.version;
-  };
+const asAnotherRequest = AsyncLocalStorage.snapshot();
+
+async function select(id: number, connection: pg.Pool | pg.PoolClient = db): Promise<number> {
+  loads++;
+  const query = `SELECT version FROM ${TABLE} WHERE id = $1`;
+  const { rows } = await connection.query<{ version: number }>(query, [id]);
+  return rows[0]!.version;
+}
+
+function read(id: number, load = (): Promise<number> => select(id)): Promise<number> {
   return cache.getOrLoad(id, load, { tags: [`user:${id}`] });
+}
+
+/** Reads an uncommitted row from a callback, and returns what another request then gets. */
+async function rollBack(id: number): Promise<number> {
+  const connection = await db.connect();
+  return cache.changing(id, async ({ cancel }) => {
+    await connection.query("BEGIN");
+    await new Promise((resolve) => {
+      connection.query(UPDATE, [id], () => resolve(read(id, () => select(id, connection))));
+    });
+    const version = await asAnotherRequest(() => read(id));
+    await connection.query("ROLLBACK");
+    connection.release();
+    cancel();
+    return version;
+  });
 }
 
 /** Returns once `work` has called its argument, whose promise lasts until `release`. */
@@ -34,19 +53,26 @@ function hold(work: (pause: () => Promise<void>) => Promise<unknown>): Promise<v
 
 const commands: Record<string, (id: number) => Promise<unknown>> = {
   read,
+  "read-without-tags": (id) => cache.getOrLoad(id, () => select(id)),
+  invalidate: (id) => cache.invalidate(id),
+  "roll-back": rollBack,
+  /** The change reaches the table that loads read only later, as on a replica. */
+  "write-elsewhere": (id) => cache.changing(id, () => undefined),
+  "write-or-cancel": (id) =>
+    cache.changing(id, ({ cancel }) =>
+      db.query(UPDATE, [id]).catch((error: unknown) => {
+        if (error instanceof pg.DatabaseError && error.severity === "ERROR") {
+          cancel();
+        }
+        throw error;
+      }),
+    ),
   write: (id) => cache.changing(id, () => db.query(UPDATE, [id])),
   "write-tag": (id) => db.query(UPDATE, [id]).then(() => cache.invalidateTag(`user:${id}`)),
   /** The load has read its row, but has not returned. */
-  "hold-load": (id) => hold((pause) => read(id, pause)),
-  /** The write has been announced, and commits only at `release`. It then kills this process. */
-  "hold-commit": (id) =>
-    hold((pause) =>
-      cache.changing(id, async () => {
-        await pause();
-        await db.query(UPDATE, [id]);
-        process.kill(process.pid, "SIGKILL");
-      }),
-    ),
+  "hold-load": (id) => hold((pause) => read(id, () => select(id).finally(pause))),
+  /** The write stays open until `release`. */
+  "hold-write": (id) => hold((pause) => cache.changing(id, pause)),
   /** The write times out, and its statement commits only at `release`. */
   "time-out": (id) =>
     cache.changing(id, () => {

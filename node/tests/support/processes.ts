@@ -101,8 +101,9 @@ export function run(command: string[], options?: Options): Promise<string> {
 /** Starts an agent on free ports, and returns it with its HTTP and UDP addresses once it is ready. */
 export async function startAgent(
   env: Record<string, string> = {},
+  http = "127.0.0.1:0",
 ): Promise<Child & { address: string; seed: string }> {
-  const flags = ["--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log-format", "json"];
+  const flags = ["--bind", "127.0.0.1:0", "--http", http, "--log-format", "json"];
   const agent = new Child([setting("WEFT"), "agent", ...flags], { env });
   return eventually(() => {
     const [address, seed] = ["http", "addr"].map(

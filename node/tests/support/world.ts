@@ -9,10 +9,12 @@ import { mock } from "node:test";
 import { build } from "esbuild";
 
 import type { Reader } from "../../../js/src/follow.ts";
-import type { Agent, Invalidation } from "../../src/agent.ts";
+import type { Agent, Invalidation, StreamRequest } from "../../src/agent.ts";
 import type { Client } from "../../src/client.ts";
 
 const STEP_MS = 10;
+/** How long the agent keeps the intents of a client without a stream. */
+const ABSENCE_MAX_MS = 1_000;
 const REPEAT_SECONDS = [1, 2, 4, 8, 16, 34, 36];
 
 /** Replaces text in one source file. */
@@ -113,7 +115,10 @@ export class World {
   }
 }
 
-/** An agent as docs/reference/client-protocol.md describes it. */
+/**
+ * An agent as docs/reference/client-protocol.md describes it, with one client process. No other peer
+ * takes over its intents, as on a single host.
+ */
 export class ModelAgent implements Agent {
   readonly address = "model";
   state: "up" | "frozen" | "killed" | "cut off" = "up";
@@ -125,6 +130,10 @@ export class ModelAgent implements Agent {
   #logStart = 0;
   #restarts = 0;
   readonly #log: Invalidation[];
+  /** The open intents of each client ID. */
+  readonly #intents = new Map<string, Map<number, Invalidation>>();
+  readonly #streams = new Set<StreamRequest>();
+  #isClientDead = false;
 
   constructor({ log }: World) {
     this.#log = log;
@@ -133,11 +142,25 @@ export class ModelAgent implements Agent {
   restart(): void {
     [this.state, this.#logStart] = ["up", this.#log.length];
     this.#restarts++;
+    this.#intents.clear();
   }
 
-  async events(namespaces: string[], cursor: string, signal: AbortSignal): Promise<Reader> {
+  get openIntents(): number {
+    return this.#intents.values().reduce((sum, intents) => sum + intents.size, 0);
+  }
+
+  /** Ends the client's streams. Nothing that it sends arrives any more. */
+  killClient(): void {
+    this.#isClientDead = true;
+    this.#streams.forEach((stream) => this.#endStream(stream));
+  }
+
+  async events(request: StreamRequest, signal: AbortSignal): Promise<Reader> {
+    const { namespaces, cursor } = request;
     this.connections++;
     await this.#turn(() => signal.aborted);
+    this.#streams.add(request);
+    signal.addEventListener("abort", () => this.#endStream(request));
     let position = /^\d+$/.test(cursor) ? Number(cursor) : -1;
     let pingAt = 0;
     const next = (): object | undefined => {
@@ -168,16 +191,50 @@ export class ModelAgent implements Agent {
     return { read };
   }
 
-  async invalidate(invalidation: Invalidation): Promise<void> {
+  async invalidate(request: Invalidation, client: string): Promise<void> {
+    const { begin = [], end = [], ...invalidation } = request;
+    assert.ok(begin.length <= 128 && JSON.stringify(request).length < 4 << 20);
     this.requests++;
     const deadline = Date.now() + 3_000;
     await this.#turn(() => Date.now() > deadline);
     assert.notEqual(this.state, "cut off");
+    const intents = this.#intents.getOrInsert(client, new Map());
+    for (const { id, ...selection } of begin) {
+      intents.set(id, { namespace: request.namespace, ...selection, in_doubt: true });
+      void this.#doubtIfAbsent(client);
+    }
+    if (invalidation.keys || invalidation.all) {
+      this.#publish(invalidation);
+    }
+    end.forEach((id) => intents.delete(id));
+    await this.#turn(() => Date.now() > deadline);
+  }
+
+  #publish(invalidation: Invalidation): void {
     this.#log.push(invalidation);
     if (invalidation.in_doubt) {
       REPEAT_SECONDS.forEach((seconds) => void this.#repeat(invalidation, seconds));
     }
-    await this.#turn(() => Date.now() > deadline);
+  }
+
+  #endStream(stream: StreamRequest): void {
+    this.#streams.delete(stream);
+    void this.#doubtIfAbsent(stream.client);
+  }
+
+  async #doubtIfAbsent(client: string): Promise<void> {
+    const isPresent = (): boolean => this.#streams.values().some((it) => it.client === client);
+    if (isPresent()) {
+      return;
+    }
+    await sleep(ABSENCE_MAX_MS);
+    while (this.state === "frozen" || this.state === "cut off") {
+      await sleep(STEP_MS);
+    }
+    if (this.state === "up" && !isPresent()) {
+      this.#intents.get(client)?.forEach((intent) => this.#publish(intent));
+      this.#intents.delete(client);
+    }
   }
 
   /** Publishes again after a delay, unless the agent has been killed by then. */
@@ -196,8 +253,12 @@ export class ModelAgent implements Agent {
   async #turn(hasGivenUp: () => boolean): Promise<void> {
     do {
       await sleep(STEP_MS);
+      if (this.#isClientDead) {
+        await new Promise(() => undefined);
+      }
       if (hasGivenUp() || this.state === "killed") {
-        throw new Error(`the agent is ${this.state}`);
+        const name = this.state === "killed" ? "Error" : "TimeoutError";
+        throw Object.assign(new Error(`the agent is ${this.state}`), { name });
       }
     } while (this.state === "frozen");
   }

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::error::Error;
+use std::time::Duration;
 
 use sqlx::PgPool;
 use weft::{Answer, EntryOptions, Mesh, key};
@@ -13,7 +14,7 @@ const UPDATE: &str = "UPDATE users SET version = version + 1 WHERE id = $1";
 async fn main() -> Result<(), Box<dyn Error>> {
     let db = PgPool::connect(&std::env::var("DATABASE_URL")?).await?;
     let mesh = Mesh::builder("weft").env().start().await?;
-    let users = mesh.cache::<i32>("users")?;
+    let users = mesh.cache_builder::<i32>("users").time_to_live(Duration::MAX).build()?;
     mesh.ready().await;
     for line in std::io::stdin().lines() {
         let line = line?;
