@@ -219,6 +219,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
             return Err(CacheError::RefreshAhead { part });
         }
         let cache = self.cache.build()?;
+        cache.shared.store.note_usage(weft_cache::Usage::Loader);
         let max_staleness = cache.shared.config.max_staleness.map(unslewed);
         let timeout = hard_timeout.or(cache.shared.config.load_timeout).unwrap_or(HARD_TIMEOUT);
         let requested = Arc::new(LoadSettings {

@@ -261,6 +261,16 @@ impl Sim {
         self.processes[peer.0].mesh.cache_builder(name).default_capacity(10_000)
     }
 
+    /// Like [`cache_builder`](Self::cache_builder), without the defaults that would hide a lost record
+    /// from the checkers of the protocol.
+    pub(super) fn unprotected_cache<V>(&self, peer: PeerAt, name: &str) -> CacheBuilder<V>
+    where
+        V: Clone + Send + Sync + 'static,
+    {
+        let builder = self.cache_builder(peer, name).write_intents(false);
+        builder.repeat_after(Duration::ZERO).time_to_live(Duration::MAX)
+    }
+
     /// Returns a peer's publish queue.
     #[cfg(feature = "planted")]
     pub(super) fn queue(&self, peer: PeerAt) -> &crate::publish::PublishQueue {

@@ -35,7 +35,7 @@ async fn acks_list_the_peers_that_applied_the_write() {
     );
 }
 
-async fn unsatisfiable_ack_request_is_rejected_without_side_effects() {
+async fn unsatisfiable_ack_request_fails_but_invalidates() {
     let meshes = three_peers().await;
     let users = meshes[0].cache::<u32>("users").unwrap();
     assert!(users.reserve("ann").fill(1));
@@ -47,7 +47,7 @@ async fn unsatisfiable_ack_request_is_rejected_without_side_effects() {
     ] {
         assert_eq!(request.await, Err(expected));
     }
-    assert_eq!((users.get("ann"), meshes[0].status().head), (Some(1), 0));
+    assert_eq!((users.get("ann"), meshes[0].acked(2).await.unwrap().seq), (None, 3));
 }
 
 async fn ack_timeout_names_missing_peers_and_does_not_roll_back() {
@@ -75,7 +75,7 @@ async fn standalone_mesh_has_no_peers_to_acknowledge() {
 
 simulated!(
     acks_list_the_peers_that_applied_the_write,
-    unsatisfiable_ack_request_is_rejected_without_side_effects,
+    unsatisfiable_ack_request_fails_but_invalidates,
     ack_timeout_names_missing_peers_and_does_not_roll_back,
     standalone_mesh_has_no_peers_to_acknowledge
 );

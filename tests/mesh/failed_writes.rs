@@ -34,7 +34,7 @@ async fn reloads(reader: &Cache<u8>, seconds: u32) -> usize {
 
 async fn failing_hot_key_is_reloaded_at_most_three_times_as_often() {
     for way in Writing::ALL {
-        let (meshes, [writer, reader]) = pair(|it| it).await;
+        let (meshes, [writer, reader]) = pair(|it| it.repeat_after(Duration::ZERO)).await;
         let mut count = 0;
         for _ in 0..45 {
             assert!(way.write(&writer, "ann", ready(Err(()))).await.is_err());
@@ -98,7 +98,8 @@ async fn write_that_changed_nothing_keeps_every_copy() {
     sleep(SECOND).await;
     assert_eq!(caches.each_ref().map(|it| it.get("ann")), [Some(1); 2]);
     caches[0].begin_write_all(["ann"]).await.unwrap().invalidate();
-    assert_eq!((reloads(&caches[1], 40).await, meshes[0].metrics().writes_in_doubt), (1, 0));
+    // The invalidation and its repeat.
+    assert_eq!((reloads(&caches[1], 40).await, meshes[0].metrics().writes_in_doubt), (2, 0));
 }
 
 async fn write_cancelled_during_its_announcement_is_not_in_doubt() {

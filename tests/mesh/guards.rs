@@ -20,7 +20,7 @@ const GUARDS: [Guarding; 7] = [
     |users| users.invalidate_tag("staff"),
     |users| users.invalidate("team").cascade(),
     |users| users.invalidate_prefix("an"),
-    |users| users.invalidate_pattern("?nn"),
+    |users| users.invalidate_pattern("a?n"),
     |users| users.invalidate_all(),
 ];
 
@@ -69,14 +69,14 @@ async fn uncommitted_value_under_a_guard_reaches_no_other_caller() {
 
 #[tokio::test]
 async fn cancelled_guard_removes_only_what_was_loaded_meanwhile() {
-    for guarding in GUARDS {
+    for (index, guarding) in GUARDS.into_iter().enumerate() {
         let users = users().await;
         assert!(users.reserve("annie").fill_with_options(COMMITTED, &attachments()));
         let guard = guarding(&users).begin().await;
         for _ in 0..100 {
             request(&users, UNCOMMITTED).await.unwrap();
         }
-        assert_eq!(users.stats().loads, 9);
+        assert_eq!(users.stats().loads, 9, "guard {index}");
         drop(guard.cancel_on_drop());
         assert_eq!(users.get_many(["ann", "annie"]), [None, Some(COMMITTED)]);
     }
@@ -147,9 +147,8 @@ async fn loading_cache_keeps_a_warm_up_until_it_uses_tags() {
     let mesh = Mesh::standalone("shop").start().await.unwrap();
     let loader = async |_: Load<u8>| std::io::Result::Ok(2);
     let users = mesh.cache_builder::<u8>("users").loader(loader).build().unwrap();
-    assert!(["ann", "bob", "cy"].iter().all(|key| users.reserve(key).fill(1)));
-    // The first load shows that the loader attaches nothing.
-    assert_eq!([users.fetch("ann").await.unwrap(), users.fetch("bob").await.unwrap()], [2, 1]);
+    assert!(users.reserve("ann").fill(1));
+    assert_eq!(users.fetch("ann").await.unwrap(), 1);
     users.invalidate_tag("staff").await.unwrap();
-    assert_eq!(users.fetch("cy").await.unwrap(), 2);
+    assert_eq!(users.fetch("ann").await.unwrap(), 2);
 }

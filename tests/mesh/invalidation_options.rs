@@ -50,9 +50,9 @@ async fn targeted_invalidation_applies_only_to_named_peers_and_zones() {
     assert_eq!(users.invalidate("ann").only_zones([""]).await, unknown(""));
     let many = users.invalidate("ann").only_peers(vec!["b"; 33]).await;
     assert_eq!(many, Err(PublishError::TooManyTargets { targets: 33, max: 32 }));
-    let too_few = users.invalidate("ann").only_peers(["b"]).acked(2).await;
+    let too_few = users.invalidate("ann").only_peers(["b"]).acked(2).check();
     assert_eq!(too_few, Err(AckError::TooFewPeers { wanted: 2, live: 1 }));
-    let too_few = users.invalidate("ann").only_zones(["y"]).acked(2).zones(2).await;
+    let too_few = users.invalidate("ann").only_zones(["y"]).acked(2).zones(2).check();
     assert_eq!(too_few, Err(AckError::TooFewZones { wanted: 2, live: vec!["y".to_owned()] }));
     assert_eq!(
         (is_cached(&caches), heads()),

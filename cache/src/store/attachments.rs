@@ -40,6 +40,8 @@ pub enum Usage {
     Invalidated = 64,
     /// [`Store::take_unreached`] has returned `true`.
     Reported = 128,
+    /// The store has a loader of its own, which shows with its first loads whether it attaches.
+    Loader = 256,
 }
 
 impl Usage {
@@ -91,12 +93,13 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns `true` if a caller that can attach tags must not use a plain value.
     ///
-    /// It may if such callers have only ever omitted them, and no tag has been invalidated. A warm-up
-    /// then serves a loader that merely sets times to live.
+    /// It may if no load has attached any, no tag has been invalidated, and such callers are known to
+    /// exist. A warm-up then serves a loader that has no use for tags.
     pub fn refuses_plain(&self) -> bool {
         let bits = self.usage.load(Relaxed);
         let has = |usage: Usage| usage.is_in(bits);
-        !has(Usage::LoadsOmit) || has(Usage::LoadsAttach) || has(Usage::Invalidated)
+        let may_omit = has(Usage::LoadsOmit) || has(Usage::Loader);
+        !may_omit || has(Usage::LoadsAttach) || has(Usage::Invalidated)
     }
 
     /// Returns `true` if a caller that can attach tags must load the entry again.

@@ -92,7 +92,9 @@ impl Process {
         let builder = Mesh::builder("shop").region(REGIONS[place.region]).separate_regions();
         let peer = sim.start_mesh(builder.name(place.name()).seeds(seeds));
         let (mesh, services) = (sim.mesh(peer), Arc::<OnceLock<_>>::default());
-        let pages = mesh.cache(PAGES).expect("a valid namespace");
+        // An expiry would hide a lost invalidation from the checker.
+        let pages = mesh.cache_builder(PAGES).time_to_live(std::time::Duration::MAX);
+        let pages = pages.build().expect("a valid namespace");
         let (own, path, slot) = (mesh.clone(), snapshot.clone(), Arc::clone(&services));
         mesh.runtime().spawn(async move {
             // A process that fails to start is reported as never becoming ready.

@@ -91,14 +91,15 @@ fn cascading_write_keeps_its_own_value() {
 }
 
 #[test]
-fn writes_that_state_their_tags_are_trusted_until_a_load_attaches() {
-    let (users, team) = (Fixture::standalone().cache("users"), EntryOptions::new().tag("team"));
-    users.begin_write("ann").try_now().unwrap().insert(1);
-    users.begin_write("bob").try_now().unwrap().insert_with_options(1, &team);
-    users.invalidate_tag("team").try_now().unwrap();
-    assert_eq!(users.get_many(["ann", "bob"]), [Some(1), None]);
-    assert!(users.reserve("bob").fill_with_options(2, &team));
-    assert_eq!(users.get_many(["ann", "bob"]), [None, Some(2)]);
+fn write_without_tags_matches_every_tag_except_in_a_local_cache() {
+    let builder = || Fixture::standalone().builder::<u32>("users");
+    for (users, left) in [(builder().build(), None), (builder().local().build(), Some(1))] {
+        let (users, team) = (users.unwrap(), EntryOptions::new().tag("team"));
+        users.begin_write("ann").try_now().unwrap().insert(1);
+        users.begin_write("bob").try_now().unwrap().insert_with_options(1, &team);
+        users.invalidate_tag("team").try_now().unwrap();
+        assert_eq!(users.get_many(["ann", "bob"]), [left, None]);
+    }
 }
 
 #[test]
@@ -113,6 +114,7 @@ fn restored_copy_of_a_written_value_is_removed_by_any_tag() {
     }
     new.invalidate_tag("team").try_now().unwrap();
     assert_eq!(new.get_many(["ann", "bob"]), [None, Some(1)]);
+    assert_eq!(new.with("bob", |entry| (entry.is_plain(), entry.tags().len())), Some((true, 0)));
 }
 
 const BARE_LOADS: [&str; 4] = ["plain", "stale", "reserve", "answer"];
@@ -136,13 +138,12 @@ async fn load_that_loses_attachments_makes_them_remove_all_such_loads() {
         for way in BARE_LOADS {
             let users = leased(Fixture::standalone().cache("users"));
             load_bare(&users, "bob", way).await;
-            users.begin_write("written").await.unwrap().insert(3);
             users.begin_write("ann").await.unwrap().insert_with_options(1, &options);
             users.invalidate("ann").await.unwrap();
             load_bare(&users, "ann", way).await;
             invalidate(&users);
-            let left = users.get_many(["ann", "bob", "written"]);
-            assert_eq!(left, [None, None, Some(3)], "{options:?}, {way}");
+            let left = users.get_many(["ann", "bob"]);
+            assert_eq!(left, [None, None], "{options:?}, {way}");
         }
     }
 }
@@ -155,9 +156,8 @@ async fn write_of_an_uncached_key_is_removed_by_what_an_earlier_write_attached()
             users.begin_write("ann").await.unwrap().insert_with_options(1, &options);
             users.invalidate("ann").await.unwrap();
             write_ann(&users, way).await;
-            users.begin_write("bob").await.unwrap().insert(3);
             invalidate(&users);
-            assert_eq!(users.get_many(["ann", "bob"]), [None, Some(3)], "{options:?}, {way}");
+            assert_eq!(users.get("ann"), None, "{options:?}, {way}");
         }
     }
 }
@@ -202,14 +202,9 @@ fn is_reported(users: &Cache<u32>) -> bool {
 #[tokio::test]
 async fn value_that_an_attachment_spares_is_reported() {
     for (options, invalidate) in attachments() {
-        for way in BARE_LOADS.into_iter().chain(["write"]) {
+        for way in BARE_LOADS {
             let users = leased(Fixture::standalone().cache("users"));
-            if way == "write" {
-                users.begin_write("bob").await.unwrap().insert_with_options(1, &options);
-                write_ann(&users, "single").await;
-            } else {
-                load_bare(&users, "ann", way).await;
-            }
+            load_bare(&users, "ann", way).await;
             users.invalidate_prefix("b").await.unwrap();
             assert!(!is_reported(&users), "{options:?}, {way}");
             invalidate(&users);

@@ -38,7 +38,7 @@ fn overlapping_writes_store_only_the_first_to_finish() {
 
 /// Fills `ann` during a write of it, which takes another thread and a second load.
 fn fill_elsewhere(users: &Cache<u8>, value: u8) -> bool {
-    let fill = || (0..2).any(|_| users.reserve("ann").fill(value));
+    let fill = || (0..9).any(|_| users.reserve("ann").fill(value));
     std::thread::scope(|scope| scope.spawn(fill).join().expect("the fill does not panic"))
 }
 

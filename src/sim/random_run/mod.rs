@@ -282,7 +282,7 @@ impl Run {
         process.queue.inject(self.bugs);
         self.checker.on_start(&self.sim, peer);
         self.pending_restores.extend(snapshot.map(|snapshot| (peer, snapshot)));
-        let cache = self.sim.cache_builder(peer, NAMESPACE);
+        let cache = self.sim.unprotected_cache(peer, NAMESPACE);
         let mut cache = if self.plan.keeps_stale {
             cache.stale_while_revalidate(true)
         } else {

@@ -271,7 +271,7 @@ impl Region {
         self.open_vault(peer);
         self.watermarks.push(Default::default());
         // Half of the peers publish full keys, and the others only hashes.
-        let cache = self.sim.cache_builder(peer, NAMESPACE).full_keys(slot.is_multiple_of(2));
+        let cache = self.sim.unprotected_cache(peer, NAMESPACE).full_keys(slot.is_multiple_of(2));
         self.caches.push(cache.build().expect("valid namespace"));
         if slot == self.named_peers.len() {
             self.named_peers.push(peer);

@@ -117,7 +117,7 @@ impl Fleet {
 }
 
 fn open(sim: &Sim, peer: PeerAt) -> Cache<u64> {
-    let builder = sim.cache_builder::<u64>(peer, "users").stale_while_revalidate(true);
+    let builder = sim.unprotected_cache::<u64>(peer, "users").stale_while_revalidate(true);
     let builder = builder.policy("local*", Policy::new().local());
     builder.audit("v1", |value, digest| digest.update(value.to_le_bytes())).build().expect("valid")
 }

@@ -124,7 +124,7 @@ fn peer_that_joins_during_a_write_covers_it() {
     let (mut sim, _meshes, [writer]) = warm::<1>();
     std::mem::forget(sim.block_on(writer.begin_write("ann")));
     for (name, leaver) in [("early", None), ("late", Some(PeerAt(1)))] {
-        sim.start(name);
+        sim.start_mesh(Mesh::builder("shop").name(name).seed("p0:7946"));
         sim.run_for(3 * SECOND);
         leaver.into_iter().for_each(|peer| sim.leave(peer));
     }

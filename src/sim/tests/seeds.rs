@@ -46,7 +46,8 @@ impl Deployment {
         if let Some(bug) = self.bug {
             self.sim.processes[pod.0].station.peer.bugs.add(bug, true);
         }
-        self.pods.insert(pod, (self.sim.cache(pod, "rows"), self.sim.now()));
+        let rows = self.sim.unprotected_cache(pod, "rows").build().expect("a valid cache");
+        self.pods.insert(pod, (rows, self.sim.now()));
         self.resolve(pod);
         let pause = STEP * u32::try_from(self.rng.below(20)).expect("a small number");
         self.run_for(pause);

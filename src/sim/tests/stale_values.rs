@@ -52,13 +52,14 @@ fn fill_guarded(cache: &Cache<u8>) {
 
 #[test]
 fn held_invalidation_covers_a_late_commit_only_if_it_is_dropped() {
-    for (end, left) in [("drop", None), ("fail", None), ("finish", Some(1)), ("cancel", Some(1))] {
+    let ends = [("drop", None), ("unacked", Some(1)), ("finish", Some(1)), ("cancel", Some(1))];
+    for (end, left) in ends {
         let (mut sim, meshes) = fleet::<2>();
         let caches = meshes.each_ref().map(|mesh| mesh.cache::<u8>("users").unwrap());
         for guard in guards(&meshes[0], &caches[0]) {
             match end {
                 "finish" => guard.try_now().unwrap(),
-                "fail" => assert!(sim.block_on(guard.acked(9)).is_err()),
+                "unacked" => assert!(sim.block_on(guard.acked(9)).is_err()),
                 "cancel" => drop(guard.cancel_on_drop()),
                 _ => drop(guard),
             }

@@ -114,7 +114,8 @@ fn tier_immediate_alone_waits_for_a_paused_peer() {
     shop.read("immediate", 0);
     shop.sim.pause(shop.peers[2], true);
     for key in ["async", "lazy"] {
-        assert_eq!(shop.write(key, 1), (Ok(()), Duration::ZERO));
+        // The other peer acknowledges the intent.
+        assert_eq!(shop.write(key, 1), (Ok(()), Duration::from_millis(1)));
     }
     let (result, elapsed) = shop.write("one", 1);
     assert!(result.is_ok() && !elapsed.is_zero(), "{result:?} after {elapsed:?}");

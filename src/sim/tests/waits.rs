@@ -20,13 +20,14 @@ pub(super) fn fleet<const N: usize>() -> (Sim, [Mesh; N]) {
 }
 
 #[test]
-fn refused_wait_invalidates_on_request() {
+fn failed_check_discards_the_invalidation_unless_it_is_published_regardless() {
     let (mut sim, meshes) = fleet::<2>();
     let caches = meshes.map(|mesh| mesh.cache::<u8>("users").unwrap());
     assert!(caches.iter().all(|cache| cache.reserve("ann").fill(1)));
     let acked = || caches[0].invalidate("ann").acked(2);
     for (wait, expected) in [(acked(), Some(1)), (acked().publish_regardless(), None)] {
-        assert_eq!(sim.block_on(wait), Err(AckError::TooFewPeers { wanted: 2, live: 1 }));
+        assert_eq!(wait.check(), Err(AckError::TooFewPeers { wanted: 2, live: 1 }));
+        drop(wait);
         sim.run_for(SECOND);
         assert_eq!(caches.each_ref().map(|cache| cache.get("ann")), [expected; 2]);
     }

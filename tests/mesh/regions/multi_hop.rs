@@ -33,10 +33,10 @@ async fn link_failure_reroutes_without_a_flush() {
         wait_for_region(side, "hub", |known| known.age.is_some()).await;
         // Barrier: the flush at first contact has been applied.
         assert_propagates(&hub, side, 1).await;
-        assert!(side.users.reserve("kept").fill(1));
     }
-    // A younger gateway cannot account for records from before its start.
+    // A younger gateway cannot account for records from before its start. Its first flush is repeated.
     sleep(GATEWAY_WARMUP).await;
+    assert!([&us, &eu].iter().all(|side| side.users.reserve("kept").fill(1)));
     let cleared =
         || [&eu_gateway, &hub_gateway, &us_gateway].map(|gateway| gateway.status().cleared);
     let cleared_before = cleared();

@@ -57,7 +57,7 @@ async fn writer_waits_for_all_regions_or_a_quorum_and_any_peer_reports_status() 
     assert_eq!((stats.met, stats.timed_out, stats.pending), (52, 1, 0));
 }
 
-async fn unsatisfiable_wait_is_rejected_before_publishing() {
+async fn unsatisfiable_wait_fails_but_invalidates() {
     use OperationError::{NotCarried, NotSentTo, TooFewRegions, TooMany, ZeroTimeout};
     let ((eu, _eu_gateway), (us, _us_gateway)) = linked_regions().await;
     let regions = eu.meshes[2].regions().await.expect("open regions");
@@ -77,11 +77,13 @@ async fn unsatisfiable_wait_is_rejected_before_publishing() {
     ] {
         assert_eq!(wait.await, Err(error));
     }
+    assert_eq!(eu.users.get("ann"), None);
+    assert!(eu.users.reserve("ann").fill(1));
     let never = |_| regions.wait(stage).in_regions(["mars"]).into_future();
     let mut waiting: Vec<_> = (0..1_024).map(never).collect();
     assert!(waiting.iter_mut().all(|wait| wait.now_or_never().is_none()));
     assert_eq!(ann().wait(&regions, stage).await, Err(TooMany { max: 1_024 }));
-    assert_eq!(eu.users.get("ann"), Some(1));
+    assert_eq!(eu.users.get("ann"), None);
     drop(waiting);
     let stats = regions.stats();
     assert_eq!((stats.failed, stats.abandoned, stats.pending), (6, 1_024, 0));
@@ -196,7 +198,7 @@ async fn progress_is_not_reported_for_a_namespace_that_the_link_does_not_forward
 
 simulated!(
     writer_waits_for_all_regions_or_a_quorum_and_any_peer_reports_status,
-    unsatisfiable_wait_is_rejected_before_publishing,
+    unsatisfiable_wait_fails_but_invalidates,
     scoped_records_pass_through_other_regions_without_effect,
     high_priority_record_overtakes_the_link_backlog,
     resync_flushes_forwarded_namespaces_in_one_region,
