@@ -1,8 +1,7 @@
 //! The demo workload: a cache-aside application that runs in each peer.
 //!
 //! It reads keys through the cache and loads misses from the [`Store`]. At the configured rate it
-//! announces a batch of keys, writes them to the store, and publishes their invalidations. It
-//! journals every record that it publishes.
+//! writes a batch of keys to the store, and journals their invalidations.
 
 use std::io;
 use std::sync::Arc;
@@ -11,8 +10,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use weft::cache::{AnnounceError, GroupWrite};
-use weft::invalidation::AckError;
 use weft::mesh::monotonic_nanos;
 use weft::{Cache, Mesh};
 use weft_proto::id::{ClusterName, KeyHasher, PeerName};
@@ -26,12 +23,7 @@ use crate::store::Store;
 
 /// The cache that all peers share.
 const NAMESPACE: &str = "demo";
-/// Covers the time from an announcement to its commit, including up to 1 s for the acknowledgement.
-const REPEAT_AFTER: Duration = Duration::from_secs(2);
-/// The time within which a peer repeats an invalidation: 1.25 times [`REPEAT_AFTER`], plus 0.2 s.
-pub(crate) const REPEATED_WITHIN: Duration =
-    Duration::from_millis(REPEAT_AFTER.as_secs() * 1_250 + 200);
-/// Minimum time between batches that are not full, so that several writes share an announcement.
+/// Minimum time between batches that are not full, so that several writes share a round trip.
 /// At the shorter one, packets alone would keep five unoptimised peers busy on two cores.
 const BATCH_INTERVAL: Duration = Duration::from_millis(if IS_OPTIMISED { 5 } else { 50 });
 /// Cache reads per write. Caches are read more often than written, and the reads keep them
@@ -50,7 +42,7 @@ const VALUE_PROCESS_SHIFT: u32 = 40;
 pub(crate) struct Progress {
     /// Set to stop the workload.
     pub(crate) stop: AtomicBool,
-    /// Number of published records.
+    /// Number of published invalidations.
     pub(crate) published: AtomicU64,
 }
 
@@ -63,10 +55,10 @@ pub(crate) struct Application {
     journal: PublishedWriter,
     progress: Arc<Progress>,
     rate: u32,
-    announces: bool,
+    is_delivery_only: bool,
     /// The most recently written value. No two batches of a demo have the same.
     value: u64,
-    /// Runs the asynchronous loads and announcements.
+    /// Runs the asynchronous loads.
     runtime: tokio::runtime::Runtime,
 }
 
@@ -88,7 +80,7 @@ impl Application {
             journal: PublishedWriter::create(&files.published(args.life), origin)?,
             progress: Arc::clone(progress),
             rate: args.rate,
-            announces: args.announce,
+            is_delivery_only: args.delivery_only,
             value: (args.life + 1) << VALUE_PROCESS_SHIFT,
             runtime: tokio::runtime::Builder::new_current_thread().enable_time().build()?,
         })
@@ -97,8 +89,11 @@ impl Application {
     /// Reads and writes at the configured rate until the stop flag is set.
     pub(crate) fn run(mut self) -> anyhow::Result<()> {
         let interval = Duration::from_secs(1) / self.rate;
-        let (batch_max, pause_min) =
-            if self.announces { (GROUP_KEYS_MAX, BATCH_INTERVAL) } else { (1, Duration::ZERO) };
+        let (batch_max, pause_min) = if self.is_delivery_only {
+            (1, Duration::ZERO)
+        } else {
+            (GROUP_KEYS_MAX, BATCH_INTERVAL)
+        };
         let mut due = Instant::now();
         // Relaxed: the flag carries no other data.
         while !self.progress.stop.load(Ordering::Relaxed) {
@@ -110,10 +105,10 @@ impl Application {
                 batch.push(self.keys.next_key());
                 due += interval;
             }
-            if self.announces {
-                self.write_batch(batch)?;
-            } else {
+            if self.is_delivery_only {
                 self.write(batch[0])?;
+            } else {
+                self.write_batch(batch)?;
             }
             if due > now {
                 thread::sleep(due.max(now + pause_min).saturating_duration_since(Instant::now()));
@@ -135,34 +130,17 @@ impl Application {
         Ok(())
     }
 
-    /// Writes keys as one announced group.
+    /// Writes keys as one group.
     fn write_batch(&mut self, mut numbers: Vec<u32>) -> anyhow::Result<()> {
         numbers.sort_unstable();
         numbers.dedup();
         let keys: Vec<String> = numbers.iter().copied().map(format_key).collect();
-        let Some(write) = self.announce(&keys)? else { return Ok(()) };
+        let write = self.cache.begin_write_all(&keys).blocking().context("cannot publish")?;
         self.value += 1;
         numbers.iter().try_for_each(|number| self.store.write(*number, self.value))?;
         self.journal_group(&keys)?;
         write.insert(keys.iter().map(|_| Some(self.value)));
         Ok(())
-    }
-
-    /// Begins a write that is safe to commit even if this process is then killed. Returns `None` if
-    /// no peer acknowledges it, as when the only other peer is down.
-    fn announce(&mut self, keys: &[String]) -> anyhow::Result<Option<GroupWrite<u64>>> {
-        let write = self.cache.begin_write_all(keys).blocking().context("cannot publish")?;
-        self.journal_group(keys)?;
-        let Err(error) = self.runtime.block_on(write.announce()) else { return Ok(Some(write)) };
-        write.cancel();
-        match error {
-            // The journal now lists records that do not exist, so the run cannot be checked.
-            AnnounceError::Unacknowledged(AckError::Publish(error)) => {
-                Err(error).context("cannot publish an announcement; lower --rate")
-            }
-            AnnounceError::Unacknowledged(_) => Ok(None),
-            error => Err(error.into()),
-        }
     }
 
     /// Journals the records that the next call publishes.
@@ -174,7 +152,7 @@ impl Application {
         Ok(())
     }
 
-    /// Writes one key without announcing it.
+    /// Writes one key.
     fn write(&mut self, number: u32) -> anyhow::Result<()> {
         let key = format_key(number);
         self.value += 1;
@@ -202,7 +180,11 @@ fn key_stream(args: &PeerArgs) -> anyhow::Result<KeyStream> {
 /// Creates the application's cache.
 pub(crate) fn open_cache(mesh: &Mesh, args: &PeerArgs) -> anyhow::Result<Cache<u64>> {
     let builder = mesh.cache_builder(NAMESPACE);
-    Ok(if args.announce { builder.repeat_after(REPEAT_AFTER) } else { builder }.build()?)
+    if args.delivery_only {
+        let builder = builder.write_intents(false).repeat_after(Duration::ZERO);
+        return Ok(builder.time_to_live(Duration::MAX).build()?);
+    }
+    Ok(builder.build()?)
 }
 
 /// Compares the cache with the store. Returns the number of keys compared, and the store's values
@@ -234,7 +216,7 @@ mod tests {
     fn start(files: &Files, number: u64, seed: Option<&Mesh>) -> (Mesh, Application) {
         let line = format!(
             "peer --name=p{number} --life={number} --cluster=demo --bind=127.0.0.1:0 --peers=2 \
-             --keys=1 --zipf=0 --rate=1 --random=0 --announce --dir"
+             --keys=1 --zipf=0 --rate=1 --random=0 --dir"
         );
         let words = line.split(' ').chain(files.0.to_str());
         let matches = PeerArgs::augment_args(Command::new("peer")).get_matches_from(words);
@@ -247,21 +229,19 @@ mod tests {
     }
 
     #[test]
-    fn writer_that_dies_after_its_commit_leaves_nothing_stale() {
+    fn writer_that_stops_after_its_commit_leaves_nothing_stale() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files(directory.path().to_owned());
         Store::create(&files.store(), 1).unwrap();
         let (first, mut reader) = start(&files, 0, None);
-        let (second, mut writer) = start(&files, 1, Some(&first));
+        let (second, writer) = start(&files, 1, Some(&first));
         assert!(block_on(first.ready()) && block_on(second.ready()));
-        block_on(reader.cache.wait_for_pending_clears());
 
-        wait_until("an acknowledged announcement", TIMEOUT, || {
-            // Like that of a killed process, the write never ends.
-            writer.announce(&[format_key(0)]).unwrap().map(std::mem::forget).is_some()
-        });
+        // Like that of a killed process, the write never ends.
+        std::mem::forget(writer.cache.begin_write(format_key(0)).blocking().unwrap());
         reader.read().unwrap();
         writer.store.write(0, 7).unwrap();
+        block_on(second.leave());
         wait_until("the reader has the new value", TIMEOUT, || {
             reader.read().unwrap();
             reader.cache.get(format_key(0)) == Some(7)

@@ -18,8 +18,8 @@ const RATE_MAX: u64 = 100_000;
 const KEYS_MAX: u64 = 10_000_000;
 /// Beyond this exponent, nearly every access is to the same key.
 const ZIPF_MAX: f64 = 5.0;
-/// Maximum number of writes in a run. Each publishes up to two records. All are checked, and each
-/// record takes 16 bytes of memory plus 8 bytes of disk per peer.
+/// Maximum number of writes in a run. All are checked, and each takes 24 bytes of memory plus 8
+/// bytes of disk per peer.
 const WRITES_MAX: u64 = 10_000_000;
 
 /// The end of the long help.
@@ -59,15 +59,14 @@ pub enum Format {
 /// Run a local mesh, kill a peer, and check for lost invalidations.
 ///
 /// Starts several processes on 127.0.0.1, each with its own cache of one shared database file. Each
-/// process reads keys, and writes them in batches. It announces each batch before the commit and
-/// invalidates it afterwards, and every cache repeats invalidations after 2 s. Partway through, one
-/// process is killed with SIGKILL and restarted. At the end, the demo compares the invalidations
-/// published with those applied, and every cached value with the database.
+/// process reads keys, and writes them in batches, with the cache's default settings. Partway
+/// through, one process is killed with SIGKILL and restarted. At the end, the demo compares the
+/// invalidations published with those applied, and every cached value with the database.
 ///
 /// Exits 1 if an invalidation was lost or misapplied, any cached value is stale, or the check could
 /// not be completed. Invalidations that the killed process had not yet sent are reported
-/// separately. They leave nothing stale, because a batch commits only after another peer has
-/// acknowledged its announcement.
+/// separately. They leave nothing stale, because the other peers invalidate the keys of its
+/// unfinished write.
 ///
 /// With --dashboard, the peers instead run until Ctrl-C and nothing is checked. The demo prints a
 /// link to the live dashboard, and kills and restarts one peer after another. The fleet also has

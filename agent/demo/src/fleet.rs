@@ -296,8 +296,8 @@ fn command_line(args: &PeerArgs) -> Vec<String> {
     if let Some(bytes) = args.socket_buffer {
         push_flag("socket-buffer", bytes.to_string());
     }
-    if args.announce {
-        line.push("--announce".to_owned());
+    if args.delivery_only {
+        line.push("--delivery-only".to_owned());
     }
     if args.insecure {
         line.push("--insecure".to_owned());
@@ -340,7 +340,7 @@ mod tests {
             trace: Some("/tmp/a b/trace".into()),
             trace_offset: 17,
             rate: 2_000,
-            announce: true,
+            delivery_only: true,
             random: u64::MAX,
             insecure: true,
             socket_buffer: Some(4_096),

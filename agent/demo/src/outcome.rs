@@ -232,7 +232,7 @@ impl fmt::Display for Outcome {
             writeln!(f, "{}", format!("  {name:12}{value:>11}  {meaning}").trim_end())
         };
         let (peers, seconds) = (self.peers, self.seconds);
-        let published = format!("invalidations (two per write) by {peers} peers in {seconds:.1} s");
+        let published = format!("invalidations by {peers} peers in {seconds:.1} s");
         write_row("published", count(self.published), &published)?;
         // The other counts would include records that are still in flight.
         if self.interrupted {
@@ -347,7 +347,7 @@ PASS: no invalidations lost, although a peer was killed while publishing
   peer-2 (killed)               0            0        -   70.0 us    410 us
   peer-2 (restarted)        1,000            0        0   70.0 us    410 us
 
-  published         1,000  invalidations (two per write) by 2 peers in 8.0 s
+  published         1,000  invalidations by 2 peers in 8.0 s
   lost                  0  never applied by a running peer that needed them
   before join           0  not needed by the restarted peer's empty cache
   stale                 0  of 1,500 cached values differ from the database

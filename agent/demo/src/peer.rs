@@ -15,7 +15,7 @@ use anyhow::{Context, anyhow};
 use tokio::sync::mpsc::{Receiver, channel};
 use weft::mesh::monotonic_nanos;
 use weft::status::MemberState;
-use weft::watch::WatchBatch;
+use weft::watch::{AppliedBatch, WatchBatch};
 use weft::{Cache, Mesh};
 
 use crate::application::{Application, Progress, compare, open_cache};
@@ -120,14 +120,26 @@ impl DemoPeer {
 
     fn journal_batch(&mut self, batch: &WatchBatch) -> io::Result<()> {
         match batch {
-            WatchBatch::Applied(batch) => {
-                let origin = Origin { peer: batch.peer, boot: batch.boot };
-                self.journal.applied(origin, batch.first_seq, batch.applied_at, &batch.hashes)
-            }
+            WatchBatch::Applied(batch) => self.journal_records(batch),
             WatchBatch::Flushed { .. } => self.journal.flushed(),
             WatchBatch::Lagged(records) => self.journal.lagged(*records),
             other => Err(io::Error::other(format!("cannot journal watch event {other:?}"))),
         }
+    }
+
+    /// Journals the invalidations of the application's writes, and the positions of other records.
+    fn journal_records(&mut self, batch: &AppliedBatch) -> io::Result<()> {
+        let origin = Origin { peer: batch.peer, boot: batch.boot };
+        let seq = |index: usize| batch.first_seq + index as u64;
+        let mut next = 0;
+        // Intents belong to no run. Only the invalidations in a killed peer's place have a reason.
+        for run in batch.runs.iter().filter(|run| run.reason.is_none()) {
+            self.journal.skipped(origin, seq(next)..seq(run.records.start))?;
+            let hashes = &batch.hashes[run.records.clone()];
+            self.journal.applied(origin, seq(run.records.start), batch.applied_at, hashes)?;
+            next = run.records.end;
+        }
+        self.journal.skipped(origin, seq(next)..seq(batch.hashes.len()))
     }
 
     /// Checks whether the peer has joined, flushes the journal and sends a report, each when due.

@@ -46,10 +46,10 @@ pub struct PeerArgs {
     /// Writes per second.
     #[arg(long)]
     pub(crate) rate: u32,
-    /// Announce writes and repeat invalidations. Tests of delivery omit this, because a repeat
-    /// could hide a fault.
+    /// Write single keys, without intents, repeats or expiry, which could hide a fault from a test
+    /// of delivery.
     #[arg(long)]
-    pub(crate) announce: bool,
+    pub(crate) delivery_only: bool,
     /// Seed of the key stream.
     #[arg(long)]
     pub(crate) random: u64,
@@ -71,7 +71,7 @@ pub(crate) struct Report {
     /// Monotonic time from which the peer must apply all new records, or `None` until it has
     /// joined.
     pub(crate) owed_from: Option<u64>,
-    /// Number of published records.
+    /// Number of published invalidations.
     pub(crate) published: u64,
     /// Whether the workload is running.
     pub(crate) publishing: bool,

@@ -14,7 +14,6 @@ use anyhow::{Context, bail};
 use thiserror::Error;
 
 use crate::IS_OPTIMISED;
-use crate::application::REPEATED_WITHIN;
 use crate::args::DemoArgs;
 use crate::fleet::{ChildProcess, Fleet, TempDir, latency_histogram};
 use crate::format::count;
@@ -48,8 +47,9 @@ const KILL_AT_PERCENT: u32 = 40;
 /// it.
 const DOWNTIME_MAX: Duration = Duration::from_secs(3);
 const DOWNTIME_PERCENT: u32 = 15;
-/// Minimum time for which the restarted peer publishes.
-const AFTER_REJOIN_MIN: Duration = Duration::from_secs(1);
+/// Minimum time for which the restarted peer publishes. By its rejoin, the survivors know that the
+/// killed process has stopped, and they invalidate that one's open write about a second later.
+const AFTER_REJOIN_MIN: Duration = Duration::from_millis(2_500);
 
 #[derive(Debug, Error)]
 #[error("interrupted")]
@@ -88,7 +88,7 @@ impl Scenario {
             trace: None,
             trace_offset: 0,
             rate: args.rate,
-            announce: true,
+            delivery_only: false,
             random: 0,
             insecure: false,
             socket_buffer: None,
@@ -194,8 +194,6 @@ impl Scenario {
         self.screen
             .print_event(&format!("killing {name} (pid {pid}) with SIGKILL while it publishes"));
         self.fleet.kill(victim).context("cannot kill a peer")?;
-        // Until then, its last commits may be missing from the other caches.
-        let repeated_at = Instant::now() + REPEATED_WITHIN;
         self.wait(DOWNTIME_MAX.min(planned * DOWNTIME_PERCENT / 100), |_| false)?;
 
         // Reuse the old address, as a restarted service would.
@@ -214,7 +212,7 @@ impl Scenario {
             );
         }
         self.fleet.send(restarted, PeerCommand::Start);
-        self.wait_until((start + planned).max(repeated_at).max(Instant::now() + AFTER_REJOIN_MIN))
+        self.wait_until((start + planned).max(Instant::now() + AFTER_REJOIN_MIN))
     }
 
     /// Stops the workload and waits until every live peer has applied all records it is required

@@ -1,5 +1,7 @@
 //! Journal entries.
 
+use std::ops::Range;
+
 /// Identifies a record stream by its peer and generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Origin {
@@ -31,6 +33,13 @@ pub(crate) enum Observed {
         at: u64,
         /// Hashes of the keys, in sequence order.
         hashes: Vec<u64>,
+    },
+    /// Consecutive records of one origin that no publish call stands for, such as write intents.
+    Skipped {
+        /// The stream that the records belong to.
+        origin: Origin,
+        /// Their sequence numbers.
+        seqs: Range<u64>,
     },
     /// The journal is complete up to this time, in nanoseconds of the monotonic clock.
     UpTo(u64),

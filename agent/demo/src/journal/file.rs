@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::entry::{Observed, Origin, Published};
@@ -27,6 +28,8 @@ pub(super) const KIND_APPLIED: u64 = 1;
 const KIND_FLUSHED: u64 = 2;
 const KIND_LAGGED: u64 = 3;
 const KIND_UP_TO: u64 = 4;
+/// Has the end of its sequence numbers in place of a time.
+const KIND_SKIPPED: u64 = 5;
 
 /// Writes the journal of publish calls, with one system call for each.
 #[derive(Debug)]
@@ -45,7 +48,7 @@ impl PublishedWriter {
         Ok(Self { file })
     }
 
-    /// Appends a completed publish call. The nth entry describes sequence number n.
+    /// Appends a completed publish call. Entries are in the order of their records.
     ///
     /// # Errors
     /// Returns an error if the write fails. The journal is unreliable after that.
@@ -101,6 +104,17 @@ impl AppliedWriter {
             self.buffer.extend_from_slice(&hash.to_le_bytes());
         }
         Ok(())
+    }
+
+    /// Appends the sequence numbers of records that no publish call stands for, if there are any.
+    ///
+    /// # Errors
+    /// Returns an error if the buffer was full and could not be written.
+    pub(crate) fn skipped(&mut self, origin: Origin, seqs: Range<u64>) -> io::Result<()> {
+        if seqs.is_empty() {
+            return Ok(());
+        }
+        self.push_block([KIND_SKIPPED, 0, origin.peer, origin.boot, seqs.start, seqs.end])
     }
 
     /// Appends a cache flush event.
@@ -194,6 +208,9 @@ impl Tail {
                 KIND_APPLIED => {
                     let origin = Origin { peer, boot };
                     Observed::Applied { origin, first_seq, at, hashes: hashes.to_vec() }
+                }
+                KIND_SKIPPED => {
+                    Observed::Skipped { origin: Origin { peer, boot }, seqs: first_seq..at }
                 }
                 KIND_UP_TO => Observed::UpTo(at),
                 KIND_FLUSHED => Observed::Flushed,

@@ -47,6 +47,18 @@ impl SeqSet {
         is_new
     }
 
+    fn contains(&self, seq: u64) -> bool {
+        let (word, bit) = Self::position(seq);
+        self.words.get(word).is_some_and(|bits| bits & bit != 0)
+    }
+
+    fn subtract(&mut self, other: &Self) {
+        for (word, other_word) in self.words.iter_mut().zip(&other.words) {
+            self.len -= u64::from((*word & other_word).count_ones());
+            *word &= !other_word;
+        }
+    }
+
     fn extend(&mut self, other: &Self) {
         if self.words.len() < other.words.len() {
             self.words.resize(other.words.len(), 0);
@@ -57,11 +69,11 @@ impl SeqSet {
         self.len = self.words.iter().map(|bits| u64::from(bits.count_ones())).sum();
     }
 
-    /// Returns the set of 1 to `last` inclusive. `last` is at most the length of a vector.
-    fn up_to(last: usize) -> Self {
-        let mut words = vec![u64::MAX; last / 64];
+    /// Returns the set of 1 to `last` inclusive.
+    fn up_to(last: u64) -> Self {
+        let mut words = vec![u64::MAX; Self::position(last + 1).0];
         words.push((1 << (last % 64)) - 1);
-        Self { words, len: last as u64 }
+        Self { words, len: last }
     }
 
     /// Returns the numbers that are in `self` but not in `other`, in ascending order.
@@ -80,6 +92,56 @@ impl SeqSet {
         let index = seq - 1;
         // The word index is at most `SEQ_MAX / 64`, which fits in any `usize`.
         ((index / 64) as usize, 1 << (index % 64))
+    }
+}
+
+/// Relates the sequence numbers of one stream to its publish calls, from the journals of all
+/// watchers. The calls are the records that are not [skipped](Observed::Skipped), in order.
+#[derive(Clone, Debug, Default)]
+struct Numbering {
+    observed: SeqSet,
+    skipped: SeqSet,
+    /// Every record up to this one has been observed.
+    known_until: u64,
+    /// The sequence number of each call up to `known_until`.
+    calls: Vec<u64>,
+}
+
+impl Numbering {
+    fn observe(&mut self, seq: u64) {
+        self.observed.insert(seq);
+        while self.observed.contains(self.known_until + 1) {
+            self.known_until += 1;
+            if !self.skipped.contains(self.known_until) {
+                self.calls.push(self.known_until);
+            }
+        }
+    }
+
+    /// Returns the index of the call that published `seq`, unless an earlier record is unknown.
+    fn call_of(&self, seq: u64) -> Option<usize> {
+        self.calls.binary_search(&seq).ok()
+    }
+
+    /// Returns a lower bound on the number of calls before `seq`.
+    fn calls_before_min(&self, seq: u64) -> usize {
+        self.calls.partition_point(|&call| call < seq)
+    }
+
+    /// Returns an upper bound on the number of calls before `seq`.
+    fn calls_before_max(&self, seq: u64) -> usize {
+        // The cast is lossless, because `seq` is at most `SEQ_MAX`.
+        self.calls_before_min(seq) + (seq - 1).saturating_sub(self.known_until) as usize
+    }
+
+    /// Returns the records of the first `count` calls. Any unknown record is taken for a call.
+    fn first_calls(&self, count: usize) -> SeqSet {
+        let later = (self.known_until + 1..).filter(|&seq| !self.skipped.contains(seq));
+        let mut calls = self.calls.iter().copied().chain(later);
+        let last = count.checked_sub(1).and_then(|index| calls.nth(index));
+        let mut seqs = SeqSet::up_to(last.unwrap_or(0));
+        seqs.subtract(&self.skipped);
+        seqs
     }
 }
 
@@ -195,6 +257,8 @@ impl Verdict {
 pub(crate) struct Ledger {
     processes: Vec<ProcessState>,
     by_origin: BTreeMap<Origin, LifeId>,
+    /// Has an entry for every origin that any journal names.
+    numberings: BTreeMap<Origin, Numbering>,
 }
 
 impl Ledger {
@@ -237,6 +301,7 @@ impl Ledger {
         if process.origin.is_none() {
             process.origin = Some(origin);
             self.by_origin.insert(origin, life);
+            self.numberings.entry(origin).or_default();
         }
         process.published.push(published);
     }
@@ -248,12 +313,25 @@ impl Ledger {
             Observed::UpTo(at) => process.complete_until = at,
             Observed::Flushed => process.flushes += 1,
             Observed::Lagged(records) => process.lagged += records,
+            Observed::Skipped { origin, seqs } => {
+                let numbering = self.numberings.entry(origin).or_default();
+                for seq in seqs {
+                    if !(1..=SEQ_MAX).contains(&seq) {
+                        process.wrong += 1;
+                        break;
+                    }
+                    numbering.skipped.insert(seq);
+                    numbering.observe(seq);
+                }
+            }
             Observed::Applied { origin, first_seq, at, hashes } => {
+                let numbering = self.numberings.entry(origin).or_default();
                 let applied_seqs = process.applied.entry(origin).or_default();
                 for (hash, seq) in hashes.into_iter().zip(first_seq..=u64::MAX) {
                     if !(1..=SEQ_MAX).contains(&seq) {
                         process.wrong += 1;
                     } else if applied_seqs.insert(seq) {
+                        numbering.observe(seq);
                         process.unmatched.push(Unmatched { origin, seq, hash, at });
                     } else {
                         process.duplicates += 1;
@@ -288,8 +366,7 @@ impl Ledger {
     fn try_match(&mut self, life: LifeId, record: Unmatched) -> bool {
         let Some(required_from) = self.processes[life.0].required_from else { return false };
         let Some(&publisher) = self.by_origin.get(&record.origin) else { return false };
-        // `observed` ensures that `seq` is between 1 and `SEQ_MAX`.
-        let index = (record.seq - 1) as usize;
+        let Some(index) = self.numberings[&record.origin].call_of(record.seq) else { return false };
         let Some(&published) = self.processes[publisher.0].published.get(index) else {
             return false;
         };
@@ -341,8 +418,10 @@ impl Ledger {
             None => true,
             Some(publisher) => {
                 let process = &self.processes[publisher.0];
-                let known = process.published.len() as u64;
-                record.seq > known + u64::from(!process.alive)
+                let numbering = &self.numberings[&record.origin];
+                let calls_max = process.published.len() + usize::from(!process.alive);
+                numbering.skipped.contains(record.seq)
+                    || numbering.calls_before_min(record.seq) >= calls_max
             }
         };
         self.processes[life.0].unmatched.iter().filter(impossible).count() as u64
@@ -351,7 +430,7 @@ impl Ledger {
     /// Adds the published, unsent and lost records of one stream to `verdict`.
     fn check_stream(&self, origin: Origin, publisher: LifeId, verdict: &mut Verdict) {
         let source = &self.processes[publisher.0];
-        let mut issued = SeqSet::up_to(source.published.len());
+        let mut issued = self.numberings[&origin].first_calls(source.published.len());
         let mut surviving = SeqSet::default();
         for process in self.processes.iter().filter(|process| process.alive) {
             if let Some(applied_seqs) = process.applied.get(&origin) {
@@ -392,10 +471,11 @@ impl Ledger {
 
     /// Returns when record `seq` of `origin` was published.
     ///
-    /// If the publisher's journal lacks the record, returns an upper bound: the earliest time at
-    /// which any process applied it.
+    /// If its call is unknown, returns an upper bound: the time of a later call, or else the earliest
+    /// time at which any process applied it.
     fn called_at(&self, source: &ProcessState, origin: Origin, seq: u64) -> u64 {
-        if let Some(published) = source.published.get((seq - 1) as usize) {
+        let index = self.numberings[&origin].calls_before_max(seq);
+        if let Some(published) = source.published.get(index) {
             return published.called_at;
         }
         let unmatched = self.processes.iter().flat_map(|life| &life.unmatched);

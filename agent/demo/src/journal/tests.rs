@@ -72,14 +72,17 @@ fn applied_journal_round_trips() {
 
     let mut writer = AppliedWriter::create(&path).unwrap();
     writer.applied(A, 5, 1_000, &[7, 8, 9]).unwrap();
+    writer.skipped(A, 8..8).unwrap();
+    writer.skipped(A, 8..10).unwrap();
     writer.flushed().unwrap();
     writer.lagged(12).unwrap();
     assert_eq!(observations(&mut tail), [], "entries are buffered until a flush");
     writer.flush(1_500).unwrap();
     let applied = Observed::Applied { origin: A, first_seq: 5, at: 1_000, hashes: vec![7, 8, 9] };
+    let skipped = Observed::Skipped { origin: A, seqs: 8..10 };
     assert_eq!(
         observations(&mut tail),
-        [applied, Observed::Flushed, Observed::Lagged(12), Observed::UpTo(1_500)]
+        [applied, skipped, Observed::Flushed, Observed::Lagged(12), Observed::UpTo(1_500)]
     );
     assert_eq!(observations(&mut tail), [], "entries are returned only once");
 }
@@ -179,6 +182,51 @@ fn injected_loss_is_detected() {
 
     apply(&mut ledger, b, A, [64, 65, 200]);
     assert_eq!(ledger.verdict().lost, 0, "the loss was repaired");
+}
+
+/// Returns a ledger in which the first of three processes has made calls for records 3, 4 and 7.
+fn with_intents() -> (Ledger, [LifeId; 3]) {
+    let mut ledger = Ledger::default();
+    let processes = ["a", "b", "c"].map(|name| ledger.add(name, Owed::Everything));
+    for seq in [3, 4, 7] {
+        ledger.published(processes[0], A, Published { hash: hash(seq), called_at: called_at(seq) });
+    }
+    (ledger, processes)
+}
+
+#[test]
+fn skipped_records_are_not_matched_with_calls() {
+    let (mut ledger, [_, b, c]) = with_intents();
+    apply(&mut ledger, b, A, [3, 4, 7]);
+    apply(&mut ledger, c, A, [3, 7]);
+    assert_eq!(ledger.verdict().wrong(), 0, "the earlier records are still unknown");
+
+    for seqs in [1..3, 5..7, 8..9] {
+        ledger.observed(b, Observed::Skipped { origin: A, seqs });
+    }
+    let verdict = ledger.verdict();
+    assert_eq!((verdict.published, verdict.wrong()), (3, 0));
+    assert_eq!(verdict.examples, [("c".to_owned(), A, 4)]);
+    assert_eq!(ledger.latencies(b), [7; 3]);
+
+    apply(&mut ledger, c, A, [5]);
+    assert_eq!(ledger.verdict().wrong(), 1, "an intent was applied as an invalidation");
+}
+
+#[test]
+fn skipped_records_do_not_stand_in_for_a_lost_call() {
+    let (mut ledger, [a, b, c]) = with_intents();
+    for process in [b, c] {
+        apply(&mut ledger, process, A, [3, 4]);
+        for seqs in [1..3, 5..7, 8..9] {
+            ledger.observed(process, Observed::Skipped { origin: A, seqs });
+        }
+    }
+    assert_eq!(ledger.verdict().lost, 2);
+
+    ledger.killed(a);
+    let verdict = ledger.verdict();
+    assert_eq!((verdict.published, verdict.lost, verdict.untold), (3, 0, 1));
 }
 
 #[test]

@@ -42,6 +42,7 @@ impl Reader {
         let machine = &net.hosts()[host];
         let mut command = machine.command(WEFT);
         command.args(["demo-peer", "--cluster", "readers", "--zipf", "0.5", "--insecure"]);
+        command.arg("--delivery-only");
         let name = format!("host-{host}");
         let mut set = |flag: &str, value: String| {
             command.args([flag, &value]);
