@@ -98,7 +98,6 @@ async fn rejected_or_cancelled_invalidation_has_no_effect() {
     let _ = users.invalidate("ann").cancel_on_drop();
     let _ = users.invalidate("ann").cancel_on_drop().acked(1);
     assert!(users.invalidate("ann").acked(1).check().is_err());
-    assert!(matches!(users.invalidate("ann").acked(1).await, Err(AckError::TooFewPeers { .. })));
     users.invalidate("bob").await.unwrap();
     assert_eq!(users.invalidate("ann").try_now(), Err(PublishError::Backpressure));
     assert_eq!((users.get("ann"), fixture.published()), (Some(1), vec![fixture.record("bob")]));

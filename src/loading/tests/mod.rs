@@ -350,7 +350,7 @@ async fn unchanged_answer_renews_value_and_keeps_tags() {
     assert_eq!(users.get("ann"), Some(7));
     users.invalidate_tag("staff").await.unwrap();
     assert_eq!(users.get("ann"), None, "the renewed value must keep its tag");
-    assert!(users.reserve("ann").fill(8));
+    assert!(users.reserve("ann").fill_with_options(8, &EntryOptions::new()));
     assert_eq!((users.refresh("ann").await.unwrap(), users.get("ann")), (9, Some(8)));
 }
 

@@ -23,6 +23,8 @@ use crate::publish::Outgoing;
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// A write that stays open may hang after its commit, so its record is published at this interval.
 const OPEN_WRITE_INTERVAL: Duration = Duration::from_secs(30);
+/// A new member skips the records from before it has finished joining, which takes a few round trips.
+const JOIN_TIME: Duration = Duration::from_millis(500);
 /// The shortest time between two visits of all open intents.
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -116,12 +118,12 @@ impl OwnIntents {
         if !has_joined || self.open.is_empty() || StalenessBug::SkipsJoiners.is_injected() {
             return;
         }
-        for open in self.open.values_mut().filter(|open| open.numbers.is_some()) {
+        for open in self.open.values_mut() {
             // An intent's age doubles between renewals, so a deployment causes only a few.
             let age = open.published_at.saturating_since(open.opened_at);
-            open.renew_at = Some(open.published_at + age);
+            open.renew_at = Some((open.published_at + age).max(now + JOIN_TIME));
         }
-        self.next_scan = Some(now);
+        self.next_scan = self.next_scan.into_iter().chain([now + JOIN_TIME]).min();
     }
 
     /// Publishes all that is due. Call this after the publish queue has been drained.
