@@ -197,7 +197,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         key: &'a [u8],
     ) -> Caller<'a, Shared<V>, E, V> {
         let never = StalenessBug::JoinsHungLoads.is_injected().then_some(Duration::MAX);
-        let caller =
+        let mut caller =
             Caller::new(&self.shared, hash, key, self.shared.config.load_timeout.or(never));
         if self.shared.has_had_loader.load(Relaxed) {
             caller.observe::<LoaderError>().await;

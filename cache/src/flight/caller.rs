@@ -119,11 +119,13 @@ where
     }
 
     /// Waits until a load with the error type `O` ends or may be hedged, unless one can be joined.
-    pub async fn observe<O: 'static>(&self) {
+    pub async fn observe<O: 'static>(&mut self) {
         let Self { cache, hash, key, .. } = *self;
         if let Some(other) = Observer::find(cache, hash, key, |error| error == TypeId::of::<O>())
             && !cache.flights().is_loading::<E>(cache.store(), hash, key)
         {
+            // If that leaves no value, a wait for a private load would be the caller's second.
+            self.was_refused = true;
             let limit = self.timeout.unwrap_or_else(|| self.hedge_after());
             let (mut wait, mut ended) = (Some(other.time_left(limit)), pin!(other.ended()));
             while let Some(mut timer) = wait.map(|wait| self.timer(wait)) {
