@@ -265,6 +265,8 @@ pub enum StalenessBug {
     IgnoresResolutions,
     /// A receiver keeps an intent that arrives after its resolution.
     IgnoresOldestOpen,
+    /// The same, but only while an older intent is open.
+    ForgetsEarlyResolutions,
     /// Every holder of an intent publishes its rounds.
     EveryHolderPublishes,
     /// Only the survivor of the first rank publishes rounds, whether or not it holds the intent.
@@ -289,6 +291,10 @@ pub enum StalenessBug {
     GuardIgnoresLoads,
     /// Every load during a write of its key is private.
     AllLoadsPrivate,
+    /// Only the loads in a write's own task are private.
+    TrustsOtherTasks,
+    /// A cancelled write keeps the values that were loaded while it was open.
+    CancelKeepsLoads,
     /// A call that can attach tags gets a value from one that cannot.
     ServesPlainValues,
 }

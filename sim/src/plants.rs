@@ -15,8 +15,9 @@ const SEEDS: u64 = 32;
 const REGION_SEEDS: u64 = 1_000;
 /// Number of seeds within which each of [`STRONG_BUGS`] must be detected.
 const STRONG_SEEDS: u64 = 200;
-/// Number of seeds for `replaces-lapsed`, which needs a snapshot, a partition and a fast clock, and
-/// for `adopted-confirmed`, which needs a peer that joins during a wait for acknowledgements.
+/// Number of seeds for `replaces-lapsed`, which needs a snapshot, a partition and a fast clock, for
+/// `adopted-confirmed`, which needs a peer that joins during a wait for acknowledgements, and for
+/// `shares-after-repeat`, which needs a load between the repeats of two peers.
 const RARE_SEEDS: u64 = 200;
 /// The bugs of strong mode that random runs expose. Scripted tests detect these and all others.
 const STRONG_BUGS: [Bug; 8] = [
@@ -50,6 +51,7 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("counts-overwrites (regions)", 19),
     ("shares-deadline (regions)", 21),
     ("replaces-lapsed", 126),
+    ("shares-after-repeat", 31),
     ("unconfirmed-reads", 7),
     ("early-acknowledgement", 14),
     ("no-deduplication", 17),
@@ -88,7 +90,9 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         search(name, count, &|seed| restarts::play(seed, Some(bug)).is_empty())?;
     }
     for &(name, bug) in application::BUGS {
-        search(name, SEEDS, &|seed| application::play(seed, Some(bug)).is_empty())?;
+        let is_rare = bug == application::StalenessBug::SharesAfterRepeat;
+        let count = if is_rare { RARE_SEEDS } else { SEEDS };
+        search(name, count, &|seed| application::play(seed, Some(bug)).is_empty())?;
     }
     for &(name, bug) in operations::BUGS {
         search(name, SEEDS, &|seed| operations::passes(seed, bug))?;

@@ -61,7 +61,9 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         if self.open_writes.was_loaded(hash, listed) {
             self.store.refuse_loads(hash);
         }
-        if self.open_writes.was_filled(hash, listed) {
+        if self.open_writes.was_filled(hash, listed)
+            && !StalenessBug::CancelKeepsLoads.is_injected()
+        {
             self.store.remove(hash);
         }
     }

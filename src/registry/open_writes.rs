@@ -117,6 +117,7 @@ impl OpenWrites {
             is_own(before)
                 || StalenessBug::AllLoadsPrivate.is_injected()
                 || state.try_update(Relaxed, Relaxed, count).is_ok()
+                    && !StalenessBug::TrustsOtherTasks.is_injected()
         })
     }
 

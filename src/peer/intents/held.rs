@@ -3,7 +3,8 @@
 //! No survivor can know which others hold an intent, so each has a turn. The first to publish a round
 //! spares the others, which see its record before their turns come.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,9 @@ use crate::types::NAMESPACES_MAX;
 /// The memory for the intents of all writers: about 100,000 keys. Beyond it, a writer's further
 /// intents in a namespace become one for the whole namespace.
 const BYTES_MAX: usize = 32 << 20;
+/// The resolutions per writer that are kept for intents that may still arrive. A lost packet is
+/// repaired before many writes end, and forgetting one only costs the rounds of a finished write.
+const EARLY_RESOLUTIONS_MAX: usize = 64;
 /// The delay of a turn grows by eight of these each time that its rank doubles: a quarter of a second
 /// for the second survivor, and two and a half for the thousandth.
 const TURN_STEP: Duration = Duration::from_millis(32);
@@ -45,6 +49,8 @@ pub(in crate::peer) struct HeldIntents {
 struct Writer {
     /// Every intent below this number has ended.
     oldest_open: Seq,
+    /// Later intents that have ended, and of which some may not have arrived. The newest is last.
+    resolved_early: VecDeque<RangeInclusive<Seq>>,
     intents: BTreeMap<Seq, Held>,
     /// Stands for the intents of a namespace that did not fit, of which this is the latest.
     overflows: BTreeMap<Namespace, (Seq, Held)>,
@@ -115,6 +121,7 @@ impl HeldIntents {
     fn writer(&mut self, origin: Origin, node: &Node) -> &mut Writer {
         self.writers.entry(origin).or_insert_with(|| Writer {
             oldest_open: Seq(0),
+            resolved_early: VecDeque::new(),
             intents: BTreeMap::new(),
             overflows: BTreeMap::new(),
             turn: (!node.is_live_origin(origin)).then(|| turn(node, origin)),
@@ -129,7 +136,9 @@ impl HeldIntents {
         let fits = self.bytes + bytes <= limited(BYTES_MAX);
         let writer = self.writer(origin, node);
         // Its resolution has overtaken it.
-        if seq < writer.oldest_open && !StalenessBug::IgnoresOldestOpen.is_injected() {
+        if seq < writer.oldest_open && !StalenessBug::IgnoresOldestOpen.is_injected()
+            || writer.resolved_early.iter().any(|range| range.contains(&seq))
+        {
             return;
         }
         let due = writer.turn.and_then(|turn| held.due(turn));
@@ -155,9 +164,21 @@ impl HeldIntents {
         writer.overflows.retain(|_, (latest, _)| *latest >= oldest_open);
         let ended = writer.intents.extract_if(..oldest_open, |_, _| true);
         let mut freed: usize = ended.map(|(_, held)| held.bytes()).sum();
+        writer.resolved_early.retain(|range| *range.end() >= oldest_open);
         for range in &resolution.ranges {
-            let ended = writer.intents.extract_if(range.clone(), |_, _| true);
-            freed += ended.map(|(_, held)| held.bytes()).sum::<usize>();
+            let mut count = 0;
+            for (_, held) in writer.intents.extract_if(range.clone(), |_, _| true) {
+                freed += held.bytes();
+                count += 1;
+            }
+            // A group also counts as incomplete, because it has one intent for several numbers.
+            let is_incomplete = count <= range.end().0 - range.start().0;
+            if is_incomplete && !StalenessBug::ForgetsEarlyResolutions.is_injected() {
+                if writer.resolved_early.len() == EARLY_RESOLUTIONS_MAX {
+                    writer.resolved_early.pop_front();
+                }
+                writer.resolved_early.push_back(range.clone());
+            }
         }
         self.bytes -= freed;
     }

@@ -170,11 +170,13 @@ impl Costs {
         resumed.fold(overdue, Duration::max)
     }
 
-    /// Counts a load of a key that is never written. Only an absence justifies one reload.
+    /// Counts a load of a key that is never written. Only an absence justifies a flush, which is
+    /// then repeated.
     pub(super) fn count_unchanged(&mut self, service: usize, key: u8, now: Duration) {
         let loads = self.unchanged.entry((service, key)).or_default();
         *loads += 1;
-        if *loads > 1 + usize::from(self.plan.operation == Some(Operation::Absence)) {
+        let reloads = if self.plan.operation == Some(Operation::Absence) { 2 } else { 0 };
+        if *loads > 1 + reloads {
             let text = format!("at {now:?}, service {service} made load {loads} of the key {key}");
             self.findings.entry("unchanged keys").or_insert(text);
         }

@@ -18,6 +18,8 @@ pub(super) enum Condition {
     Healthy,
     /// Writes lose their connections, and then commit after this time or never.
     DropsWrites(Option<Duration>),
+    /// Commits take this long.
+    SlowCommits(Duration),
     /// Connections are refused.
     Down,
     /// Queries wait until this time, and are then answered row by row.
@@ -98,6 +100,7 @@ impl Database {
         let (lands, failure) = match self.condition {
             Condition::Down => (None, Some(Failure::Refused)),
             Condition::DropsWrites(delay) => (delay.map(|it| now + it), Some(Failure::Unknown)),
+            Condition::SlowCommits(delay) => (Some(now + delay), None),
             _ if self.rng.chance(self.plan.failures) => {
                 (None, Some(*self.rng.pick(&[Failure::Refused, Failure::Unknown])))
             }

@@ -5,24 +5,28 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::fleet::Fleet;
-use super::plan::{MS, SECOND};
+use super::plan::{MS, Repeat, SECOND};
 use super::requests::await_acks;
 use super::service::{Role, Service};
-use crate::sim::options::PeerAt;
 use crate::sim::wake_flag::lock;
 
 /// The time after which no further fault begins.
 const WORKLOAD: Duration = Duration::from_millis(2_500);
 /// A job is killed within this many polls of its writes, which cover several whole writes.
 const KILL_STEPS_MAX: usize = 24;
+/// A write waits a second for an acknowledgement, but it may have begun earlier, on a fast clock.
+const ACK_WAIT_MIN: Duration = Duration::from_millis(700);
 
 pub(super) fn inject(fleet: &mut Fleet) {
     let (context, end) = (Arc::clone(&fleet.context), fleet.sim.now() + WORKLOAD);
     let (plan, links) = (&context.plan, fleet.sim.links_mut());
     (links.loss, links.doubled, links.held) = (plan.loss, plan.loss, plan.loss);
     (links.delay, links.held_by) = (context.time(MS / 5..20 * MS), 100 * MS);
-    // The initial clear would hide what goes wrong before it.
-    let end = end + plan.repeat_after.unwrap_or_default() / 2;
+    let end = match plan.repeat {
+        // The initial clear would hide what goes wrong before it.
+        Repeat::After(delay) => end + delay / 2,
+        Repeat::Unset | Repeat::Disabled => end,
+    };
     while fleet.sim.now() < end {
         fleet.run_for(context.time(400 * MS..1_500 * MS));
         if fleet.sim.agree() {
@@ -65,17 +69,15 @@ fn change_members(fleet: &mut Fleet) {
     }
     let job = fleet.join(Role::Job, region);
     fleet.run_until(3 * SECOND, || job.write_steps.load(Relaxed) > 0);
-    if job.announces() && context.chance(0.8) {
+    if context.plan.kills_jobs && context.chance(0.8) {
         return kill(fleet, &job);
     }
     fleet.run_for(context.time(MS..500 * MS));
     fleet.drain(&job);
-    let peer = PeerAt(job.id);
     if context.chance(0.3) && fleet.sim.block_on(await_acks(&job, false)).is_some() {
-        fleet.sim.crash(peer);
+        fleet.kill(&job);
     } else {
-        fleet.sim.leave(peer);
-        fleet.await_that("the job has left", |fleet| !fleet.sim.is_alive(peer));
+        fleet.leave(&job);
     }
 }
 
@@ -88,7 +90,11 @@ fn kill(fleet: &mut Fleet, job: &Service) {
         _ => fleet.sim.hosts(),
     };
     fleet.sim.split(&[job.id], &Vec::from_iter(first_cut..job.id), true);
+    // The one peer may be partitioned, or the job may not have met it yet.
+    if first_cut < job.id {
+        lock(&context.checker).callers[job.id].unanswered = Some(context.now() + ACK_WAIT_MIN);
+    }
     let step = 1 + context.below(KILL_STEPS_MAX);
     fleet.run_until(SECOND, || job.write_steps.load(Relaxed) >= step);
-    fleet.sim.crash(PeerAt(job.id));
+    fleet.kill(job);
 }

@@ -10,6 +10,7 @@ use weft_proto::key::Key;
 
 use super::checker::Read;
 use super::context::Context;
+use super::drills::read_steadily;
 use super::plan::{MS, PEERS_MAX, Plan, SECOND};
 use super::requests::{RECENT_ROWS, await_acks, rows_end, serve};
 use super::schema::{CACHES, Row};
@@ -23,6 +24,8 @@ use crate::sim::world::{CLUSTER, Sim};
 const REGIONS: [&str; 2] = ["eu", "us"];
 /// The time within which a healthy mesh must converge.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time between two inspections of all caches, after the requests have ended.
+const INSPECTION_INTERVAL: Duration = Duration::from_millis(700);
 
 pub(super) struct Fleet {
     pub(super) sim: Sim,
@@ -46,7 +49,7 @@ impl Fleet {
                 None,
             );
         }
-        if plan.peers == PEERS_MAX {
+        if plan.peers >= PEERS_MAX {
             // Until gossip no longer repeats the members to a joiner.
             fleet.run_for(10 * SECOND);
         }
@@ -54,23 +57,41 @@ impl Fleet {
         if plan.regions > 1 {
             fleet.link_regions();
         }
-        for service in &fleet.services {
-            service.mesh.runtime().spawn(serve(Arc::clone(service)));
-        }
+        fleet.services.iter().for_each(start_requests);
         fleet
     }
 
     /// Starts a service that writes as soon as it is ready.
     pub(super) fn join(&mut self, role: Role, region: usize) -> Arc<Service> {
         let service = self.launch(role, region, None);
-        service.mesh.runtime().spawn(serve(Arc::clone(&service)));
+        start_requests(&service);
         service
     }
 
     /// Starts a server at the address of one that has ended. It must be the last to start.
     pub(super) fn replace(&mut self, ended: &Service) {
-        let service = self.launch(Role::Server, ended.region, Some(ended.id));
-        service.mesh.runtime().spawn(serve(Arc::clone(&service)));
+        start_requests(&self.launch(Role::Server, ended.region, Some(ended.id)));
+    }
+
+    pub(super) fn kill(&mut self, service: &Service) {
+        self.sim.crash(PeerAt(service.id));
+        self.record_stop(service);
+    }
+
+    /// Shuts a service down, and waits until it has left.
+    pub(super) fn leave(&mut self, service: &Service) {
+        let peer = PeerAt(service.id);
+        // A peer that is leaving caches nothing.
+        service.is_serving.store(false, Relaxed);
+        self.sim.leave(peer);
+        self.await_that("the service has left", |fleet| !fleet.sim.is_alive(peer));
+        self.record_stop(service);
+    }
+
+    fn record_stop(&self, service: &Service) {
+        let caller = &mut lock(&self.context.checker).callers[service.id];
+        caller.stays = false;
+        caller.stopped = Some(self.context.now());
     }
 
     fn launch(&mut self, role: Role, region: usize, host: Option<usize>) -> Arc<Service> {
@@ -151,8 +172,10 @@ impl Fleet {
         });
     }
 
-    fn await_membership(&mut self) {
+    /// Waits until the members agree. The network must have no partition.
+    pub(super) fn await_membership(&mut self) {
         self.await_that("membership converges", |fleet| fleet.sim.agree());
+        lock(&self.context.checker).connected_since.get_or_insert_with(|| self.context.now());
     }
 
     pub(super) fn await_that(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
@@ -170,35 +193,63 @@ impl Fleet {
         self.sim.mend();
         self.stop_requests();
         live.iter().for_each(|service| self.drain(service));
+        self.await_late_commits(&rows);
         self.await_that("reads end", |Self { context, sim, .. }| {
             lock(&context.costs).have_reads_ended(context.now(), |id| sim.is_alive(PeerAt(id)))
         });
         self.check_cached(rows.clone());
-        let quiet_at = lock(&self.context.checker).quiet_at();
-        self.run_for(quiet_at.saturating_sub(self.sim.now()));
         self.await_membership();
         if self.context.plan.max_staleness.is_some() {
             self.restore_horizons();
         }
         self.sim.block_on(join_all(live.iter().map(|service| await_acks(service, true))));
+        self.check_cached(rows.clone());
         let repeat_bound = lock(&self.context.checker).repeat_bound();
         self.run_for(repeat_bound.unwrap_or_default() + MS);
-        // No call confirms the records of dead writers and other regions, so these get more time.
+        self.await_convergence(&rows);
+        self.sim.check_invariants();
+    }
+
+    /// Waits until all changes are published. Until each is visible, readers keep caching its rows.
+    fn await_late_commits(&mut self, rows: &Range<Row>) {
+        let context = Arc::clone(&self.context);
+        let quiet_at = lock(&context.checker).quiet_at();
+        while self.sim.now() < quiet_at {
+            self.check_cached(rows.clone());
+            if self.sim.agree() {
+                self.await_membership();
+            }
+            let unsettled = lock(&context.checker).unsettled_rows(context.now());
+            for row in unsettled {
+                let live = Vec::from_iter(self.live());
+                let reader = Arc::clone(context.pick(&live));
+                let runtime = reader.mesh.runtime().clone();
+                runtime
+                    .spawn(async move { reader.read(reader.context.plan.outermost(), row).await });
+            }
+            self.run_for(INSPECTION_INTERVAL.min(quiet_at - self.sim.now()));
+        }
+    }
+
+    /// Waits for what no call confirms: dead writers, other regions and times to live.
+    fn await_convergence(&mut self, rows: &Range<Row>) {
         let deadline = self.sim.now() + RECOVERY_TIMEOUT;
         loop {
             let reads = self.check_cached(rows.clone());
             let mut checker = lock(&self.context.checker);
-            let Some(text) = reads.iter().find_map(|read| checker.difference(read)) else { break };
-            if self.sim.now() >= deadline {
-                checker.findings.insert("convergence", text);
-            }
-            if !checker.findings.is_empty() {
-                break;
-            }
+            let pause = match reads.iter().find_map(|read| checker.difference(read)) {
+                _ if !checker.findings.is_empty() => return,
+                Some(text) if self.sim.now() >= deadline => {
+                    checker.findings.insert("convergence", text);
+                    return;
+                }
+                Some(_) => INSPECTION_INTERVAL,
+                None if reads.iter().any(|read| checker.must_expire(read)) => 10 * SECOND,
+                None => return,
+            };
             drop(checker);
-            self.run_for(2 * SECOND);
+            self.run_for(pause);
         }
-        self.sim.check_invariants();
     }
 
     /// Forgets the dead peers, because a bounded cache hides its entries while it waits for them.
@@ -237,5 +288,14 @@ impl Fleet {
             .chain(&costs.findings)
             .map(|(rule, text)| format!("{rule}: {text}"))
             .collect()
+    }
+}
+
+fn start_requests(service: &Arc<Service>) {
+    let runtime = service.mesh.runtime();
+    if service.context.plan.drill.is_some() {
+        runtime.spawn(read_steadily(Arc::clone(service)));
+    } else {
+        runtime.spawn(serve(Arc::clone(service)));
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn stage(fleet: &mut Fleet, incident: Incident) {
     let (context, services) = (Arc::clone(&fleet.context), Vec::from_iter(fleet.live().cloned()));
     fleet.stop_requests();
     fleet.run_for(SECOND);
-    let way = context.pick(&Way::available(&context.plan));
+    let way = context.pick(&Way::available(&services[0]));
     let mut stage = Stage { fleet, context, services, way, requests: Arc::default() };
     match incident {
         Incident::FailingWrites => stage.failing_writes(),
@@ -54,7 +54,7 @@ pub(super) fn stage(fleet: &mut Fleet, incident: Incident) {
     let costs = &mut *lock(&context.costs);
     for service in services {
         let run = (&requests[..], &checker.changes[..], &costs.queries[..]);
-        for (rule, text) in compare(incident, service.id, run) {
+        for (rule, text) in compare(&context.plan, incident, service.id, run) {
             costs.findings.entry(rule).or_insert(text);
         }
     }
@@ -123,12 +123,14 @@ impl Stage<'_> {
             write_any(self);
             self.read_for(2 * TURN, 2 * TURN, 0..rows.end - 1);
         }
+        // The repeats of those writes come first.
+        self.read_for(8 * SECOND, SECOND, 0..rows.end - 1);
         // The last row is not cached, so its reads fail in any cache.
         self.set(Condition::Down);
         let end = context.now() + context.time(4 * SECOND..30 * SECOND);
         while context.now() < end {
             for _ in 0..15 {
-                self.way = context.pick(&Way::available(&context.plan));
+                self.way = context.pick(&Way::available(&self.services[0]));
                 write_any(self);
             }
             self.read_for(SECOND / 2, SECOND / 2, rows.clone());

@@ -3,10 +3,12 @@
 //! Services use only the public API, and the checker knows only the database and the results of
 //! their calls. `docs/simulator.md` lists what it checks and assumes.
 
+mod budget;
 mod checker;
 mod context;
 mod costs;
 mod database;
+mod drills;
 mod faults;
 mod fleet;
 mod incidents;
@@ -51,10 +53,11 @@ fn check(plan: Plan, bug: Option<StalenessBug>) -> Vec<String> {
 
 fn run(plan: Plan) -> Fleet {
     let mut fleet = Fleet::start(plan);
-    match (plan.incident, plan.operation) {
-        (Some(incident), _) => incidents::stage(&mut fleet, incident),
-        (None, Some(operation)) => operations::perform(&mut fleet, operation),
-        (None, None) => faults::inject(&mut fleet),
+    match plan {
+        Plan { drill: Some(drill), .. } => drills::perform(&mut fleet, drill),
+        Plan { incident: Some(incident), .. } => incidents::stage(&mut fleet, incident),
+        Plan { operation: Some(operation), .. } => operations::perform(&mut fleet, operation),
+        _ => faults::inject(&mut fleet),
     }
     fleet.settle();
     fleet

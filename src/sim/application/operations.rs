@@ -6,10 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::fleet::Fleet;
-use super::plan::{MS, Operation, SECOND};
+use super::plan::{FIRST_EXPIRY, MS, Operation, SECOND};
 use super::requests::await_acks;
 use super::service::{Role, Service};
-use crate::sim::options::PeerAt;
 use crate::sim::wake_flag::lock;
 
 /// The namespace of the unchanged keys.
@@ -41,7 +40,7 @@ pub(super) fn perform(fleet: &mut Fleet, operation: Operation) {
         Operation::Restart => {
             let job = start_job(fleet);
             while fleet.sim.block_on(await_acks(&job, true)).is_none() {}
-            fleet.sim.crash(PeerAt(job.id));
+            fleet.kill(&job);
             fleet.run_for(context.time(MS..DOWNTIME_MAX));
             fleet.replace(&job);
         }
@@ -75,8 +74,7 @@ fn run_job(fleet: &mut Fleet, records: usize) {
         let published = job.mesh.invalidate(CATALOGUE, format!("{}/{record}", job.id));
         fleet.sim.block_on(published).expect("a running peer");
     }
-    fleet.sim.leave(PeerAt(job.id));
-    fleet.await_that("the job has left", |fleet| !fleet.sim.is_alive(PeerAt(job.id)));
+    fleet.leave(&job);
 }
 
 async fn read_catalogue(service: Arc<Service>, operation: Operation) {
@@ -90,7 +88,7 @@ async fn read_catalogue(service: Arc<Service>, operation: Operation) {
         Operation::CutLink | Operation::Deployment => builder.max_staleness(BOUND),
     };
     let (cache, context) = (builder.build().expect("valid settings"), &service.context);
-    loop {
+    while context.now() < FIRST_EXPIRY {
         for key in 0..2 {
             let load = async || {
                 lock(&context.costs).count_unchanged(service.id, key, context.now());

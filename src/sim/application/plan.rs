@@ -16,6 +16,10 @@ pub(super) const PEERS_MAX: usize = 16;
 /// Longer than the time after which a load without a timeout is presumed to hang.
 pub(super) const SLOW_QUERY: Duration = Duration::from_secs(6);
 pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(7);
+/// The shortest default time to live, on a fast clock.
+pub(super) const FIRST_EXPIRY: Duration = Duration::from_secs(243);
+/// The documented delay of the default repeat.
+const REPEAT_DEFAULT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Plan {
@@ -26,19 +30,28 @@ pub(super) struct Plan {
     pub(super) kinds: &'static [Kind],
     pub(super) caches: [CachePlan; 2],
     pub(super) max_staleness: Option<Duration>,
-    /// Set for odd seeds.
-    pub(super) repeat_after: Option<Duration>,
-    /// Whether services that are never killed announce their writes too.
-    pub(super) all_announce: bool,
-    /// Whether services call `announce`, instead of relying on `announce_writes`.
-    pub(super) calls_announce: bool,
+    pub(super) repeat: Repeat,
+    /// Whether jobs call `announce` before they commit.
+    pub(super) jobs_announce: bool,
+    /// Whether servers do.
+    pub(super) servers_announce: bool,
+    /// Whether caches set `write_intents(false)`. Jobs then announce.
+    pub(super) omits_intents: bool,
     pub(super) tags: bool,
+    /// Whether some reads of the innermost entries use calls that cannot attach the tags.
+    pub(super) has_plain_readers: bool,
+    /// Whether a run that counts queries uses only such calls, or else none. A mix loads keys again.
+    pub(super) has_only_plain_readers: bool,
     pub(super) dependencies: bool,
     pub(super) leases: bool,
     /// Whether writes attach the same as loaders, or nothing.
     pub(super) writes_attach: bool,
     /// Whether invalidations are held during their commits, which can then be cancelled.
     pub(super) holds_invalidations: bool,
+    /// Whether some changes invalidate only before their commits.
+    pub(super) invalidates_early: bool,
+    /// Whether some changes invalidate nothing.
+    pub(super) bypasses: bool,
     /// Whether some services reload entries as soon as they are invalidated.
     pub(super) rebuilds: bool,
     /// The probability that a request is cancelled.
@@ -66,11 +79,13 @@ pub(super) struct Plan {
     pub(super) loss: f64,
     pub(super) partitions: bool,
     pub(super) slews: bool,
+    /// Whether jobs may be killed during their writes.
+    pub(super) kills_jobs: bool,
     pub(super) log_age: Option<Duration>,
     pub(super) queue_records: usize,
-    /// A lower limit for the queues of repeats, and for the writes in doubt.
+    /// A lower limit for the queues of repeats, the writes in doubt and the held intents.
     pub(super) repeat_bytes: Option<usize>,
-    /// Whether the first peer lacks `repeat_after`, and is the only one that jobs can reach.
+    /// Whether the first peer has the defaults of 0.1.3, and is the only one that killed jobs reach.
     pub(super) has_released_peer: bool,
     /// Whether partitions cut only one link.
     pub(super) cuts_links: bool,
@@ -78,6 +93,66 @@ pub(super) struct Plan {
     pub(super) operation: Option<Operation>,
     /// Replaces those faults and the random requests.
     pub(super) incident: Option<Incident>,
+    /// Also replaces both.
+    pub(super) drill: Option<Drill>,
+}
+
+/// The caches' setting of `repeat_after`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Repeat {
+    #[default]
+    Unset,
+    After(Duration),
+    /// No repeat then hides the mistakes of other mechanisms.
+    Disabled,
+}
+
+/// An event whose staleness and costs have documented bounds under the default settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Drill {
+    /// Writes succeed, and are then cancelled during an outage of the database.
+    Writes,
+    /// The writes of a hot key overlap.
+    Overlap,
+    /// A writer ends with an open write.
+    Crash(Moment),
+    /// A writer is wrongly declared down during a write, returns, commits and is killed.
+    FalseVerdict,
+    /// New servers join, and all old ones are killed during writes.
+    Replacement,
+    /// A write hangs after its commit.
+    HungWrite,
+    /// A change invalidates nothing.
+    Bypass,
+}
+
+/// How far a write has come when its process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Moment {
+    Begun,
+    /// Its commit lands up to 30 s later.
+    Submitted,
+    /// The same, but the write has been dropped.
+    Dropped,
+    Committed,
+    /// Its record waits behind a backlog.
+    Queued,
+}
+
+impl Drill {
+    pub(super) const ALL: [Self; 11] = [
+        Self::Writes,
+        Self::Overlap,
+        Self::Crash(Moment::Begun),
+        Self::Crash(Moment::Submitted),
+        Self::Crash(Moment::Dropped),
+        Self::Crash(Moment::Committed),
+        Self::Crash(Moment::Queued),
+        Self::FalseVerdict,
+        Self::Replacement,
+        Self::HungWrite,
+        Self::Bypass,
+    ];
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,15 +212,21 @@ pub(super) struct CachePlan {
 
 impl Plan {
     pub(super) fn new(seed: u64) -> Self {
+        let mut rng = Draw::new(seed.rotate_left(24) ^ 3);
+        match seed % 8 {
+            3 | 7 => Self::for_drill(*rng.pick(&Drill::ALL), seed),
+            6 => Self::for_incident(*rng.pick(&Incident::ALL), seed),
+            _ => Self::random(seed),
+        }
+    }
+
+    /// Returns the settings of a run with random requests.
+    pub(super) fn random(seed: u64) -> Self {
         use Operation::{Absence, CutLink, Deployment, Restart};
         let mut rng = Draw::new(seed.rotate_left(32) ^ 1);
         let plan = Self::without_costs(seed);
         if plan.peers == PEERS_MAX {
             return plan;
-        }
-        // These seeds are even, and so have no `repeat_after`.
-        if seed % 8 == 6 {
-            return Self::for_incident(*rng.pick(&Incident::ALL), seed);
         }
         let plan = Self {
             limits_loads: rng.chance(0.25),
@@ -157,10 +238,46 @@ impl Plan {
         let operation = *rng.pick(&[CutLink, Deployment, Restart, Absence]);
         let plan = if rng.chance(0.2) { plan.with_operation(operation) } else { plan };
         Self {
-            calls_announce: rng.chance(0.4),
-            rollbacks: *rng.pick(&[0.0, 0.0, 0.2]),
+            rollbacks: *rng.pick(&[0.0, 0.2]),
             failures: *rng.pick(&[0.0, 0.0, 0.3]),
+            has_plain_readers: plan.tags && !plan.leases && rng.chance(0.5),
+            invalidates_early: plan.repeats_everything() && rng.chance(0.2),
+            bypasses: rng.chance(0.05),
             ..plan
+        }
+    }
+
+    /// Leaves the caches' safety settings unset, and the network healthy.
+    pub(super) fn for_drill(drill: Drill, seed: u64) -> Self {
+        let mut rng = Draw::new(seed.rotate_left(8) ^ 4);
+        let has_joiners = matches!(drill, Drill::Crash(_) | Drill::Replacement);
+        let tags = rng.chance(0.35);
+        let cache = CachePlan {
+            has_loader: rng.chance(0.3),
+            pushes: rng.chance(0.4),
+            ..CachePlan::default()
+        };
+        Self {
+            seed,
+            drill: Some(drill),
+            kinds: &[Kind::User],
+            caches: [cache; 2],
+            tags,
+            // A written value without tags is removed by the invalidation of any tag.
+            writes_attach: tags,
+            holds_invalidations: drill != Drill::Writes || rng.chance(0.7),
+            invalidates_early: drill == Drill::Writes,
+            lag: *rng.pick(&[0, 300]) * MS,
+            query_max: *rng.pick(&[1, 20]) * MS,
+            commit_max: 20 * MS,
+            peers: *rng.pick(&[3, 4, 6]),
+            regions: 1,
+            slews: rng.chance(0.5),
+            queue_records: 1_024,
+            has_only_plain_readers: !tags && !cache.has_loader && rng.chance(0.5),
+            // A joiner replays a stream that the logs still have from its start, with its intents.
+            log_age: (has_joiners && rng.chance(0.7)).then_some(SECOND),
+            ..Self::default()
         }
     }
 
@@ -178,12 +295,13 @@ impl Plan {
             matches!(incident, Flood | Overflow) || incident == LateCommits && rng.chance(0.3);
         // A hung `fetch` fails, and is not hedged.
         let has_loader = rng.chance(0.3) && incident != Hang;
+        let (kinds, tags) = (*rng.pick(kinds), rng.chance(0.35));
         Self {
             seed,
             incident: Some(incident),
-            kinds: kinds[rng.below(kinds.len())],
+            kinds,
             caches: [CachePlan { has_loader, ..CachePlan::default() }; 2],
-            tags: rng.chance(0.35),
+            tags,
             writes_attach: rng.chance(0.3),
             holds_invalidations: true,
             query_max: MS,
@@ -194,6 +312,8 @@ impl Plan {
             slews: matches!(incident, FailingWrites | LateCommits) && rng.chance(0.5),
             queue_records: 1_024,
             repeat_bytes: overflows.then_some(4_096),
+            repeat: if rng.chance(0.25) { Repeat::Disabled } else { Repeat::Unset },
+            has_only_plain_readers: !tags && !has_loader && rng.chance(0.5),
             ..Self::default()
         }
     }
@@ -217,7 +337,7 @@ impl Plan {
         }
     }
 
-    /// Returns the settings that concern staleness.
+    /// Returns the settings that concern staleness. Odd seeds set `repeat_after`.
     pub(super) fn without_costs(seed: u64) -> Self {
         use Kind::{Page, Summary, User};
         let mut rng = Draw::new(!seed);
@@ -239,18 +359,17 @@ impl Plan {
         } else {
             &[20, 200, 800]
         };
-        Self {
+        let mut plan = Self {
             seed,
             kinds: kinds[rng.below(kinds.len())],
             caches: [(); 2].map(|()| CachePlan::new(&mut rng, max_staleness.is_some())),
             max_staleness,
-            repeat_after,
-            all_announce: repeats && rng.chance(0.4),
+            repeat: repeat_after.map_or(Repeat::Unset, Repeat::After),
+            servers_announce: repeats && rng.chance(0.4),
             tags: rng.chance(0.35),
             dependencies: rng.chance(0.5),
             leases: rng.chance(0.15),
             writes_attach: rng.chance(0.3),
-            calls_announce: true,
             holds_invalidations: seed % 5 >= 3,
             rebuilds: rng.chance(0.7),
             cancellation: *rng.pick(&[0.0, 0.1, 0.3]),
@@ -265,9 +384,48 @@ impl Plan {
             log_age: rng.chance(0.4).then(|| rng.time(200 * MS..2 * SECOND)),
             queue_records: *rng.pick(&[32, 1_024, 1_024]),
             repeat_bytes: (repeats && rng.chance(0.2)).then(|| rng.below(1_024)),
-            has_released_peer: repeats && rng.chance(0.25),
+            has_released_peer: rng.chance(0.25),
+            kills_jobs: rng.chance(0.85),
+            omits_intents: rng.chance(0.1),
             ..Self::default()
+        };
+        plan.jobs_announce = plan.omits_intents || plan.servers_announce || rng.chance(0.15);
+        match rng.below(8) {
+            _ if repeats => {}
+            0 => plan.repeat = Repeat::Disabled,
+            1 => plan.repeat_bytes = Some(rng.below(1_024)),
+            2 | 3 => {}
+            _ => {
+                plan.lag = *rng.pick(&[300, 300, 2_000, 4_950]) * MS;
+                // `once_per_cluster` turns the default repeat off.
+                plan.caches.iter_mut().for_each(|cache| cache.shares_loads = false);
+            }
         }
+        plan
+    }
+
+    /// Returns the delay after which a cache that has repeats applies an invalidation again.
+    pub(super) const fn repeat_delay(&self) -> Option<Duration> {
+        match self.repeat {
+            Repeat::Unset => Some(REPEAT_DEFAULT),
+            Repeat::After(delay) => Some(delay),
+            Repeat::Disabled => None,
+        }
+    }
+
+    /// Returns whether both caches have repeats, and drop none.
+    pub(super) fn repeats_everything(&self) -> bool {
+        let shares_loads = self.caches.iter().any(|cache| cache.shares_loads);
+        match self.repeat {
+            Repeat::Unset => !shares_loads && self.repeat_bytes.is_none(),
+            Repeat::After(_) => true,
+            Repeat::Disabled => false,
+        }
+    }
+
+    /// Returns whether the run counts the queries of steady requests.
+    pub(super) const fn counts_queries(&self) -> bool {
+        self.incident.is_some() || self.drill.is_some()
     }
 
     pub(super) fn outermost(&self) -> Kind {

@@ -1,7 +1,8 @@
 //! Bounds the costs of an incident by those of a plain local cache with ideal invalidation.
 //!
 //! That reference is given the same reads and writes. It shares each query between its callers,
-//! never hedges, and drops a row once per write that was not refused. All times are true times.
+//! never hedges, and drops a row for each write that was not refused, and again for its repeat.
+//! All times are true times.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,8 +10,11 @@ use std::time::Duration;
 use super::checker::Change;
 use super::costs::{Call, Query};
 use super::database::Failure;
-use super::plan::Incident;
+use super::plan::{Incident, Plan, Repeat};
 use super::schema::Row;
+
+/// The time from the beginning of a write until after its default repeat.
+const REPEATED_AFTER: Duration = Duration::from_millis(6_500);
 
 /// A read through the cache.
 #[derive(Clone, Copy, Debug)]
@@ -33,13 +37,14 @@ struct Reference {
 }
 
 impl Reference {
-    fn replay(requests: &[&Request], writes: &[&Change]) -> Self {
+    fn replay(plan: &Plan, requests: &[&Request], writes: &[&Change]) -> Self {
+        let repeat = if plan.repeat == Repeat::Unset { REPEATED_AFTER } else { Duration::ZERO };
         let mut this = Self::default();
         for &&Request { call: Call { row, began, .. }, latency, .. } in requests {
             let is_current = |&(loaded, _): &(Duration, Duration)| {
-                !writes
-                    .iter()
-                    .any(|it| it.rows.contains(&row) && (loaded..began).contains(&it.began))
+                let writes = writes.iter().filter(|write| write.rows.contains(&row));
+                let mut drops = writes.flat_map(|write| [write.began, write.began + repeat]);
+                !drops.any(|dropped| (loaded..began).contains(&dropped))
             };
             if this.entries.get(&row).is_some_and(is_current) {
                 continue;
@@ -56,6 +61,7 @@ impl Reference {
 
 /// Returns the rules that a service has broken, with descriptions.
 pub(super) fn compare(
+    plan: &Plan,
     incident: Incident,
     service: usize,
     (requests, changes, queries): (&[Request], &[Change], &[Query]),
@@ -63,7 +69,7 @@ pub(super) fn compare(
     let requests = Vec::from_iter(requests.iter().filter(|it| it.call.service == service));
     let writes = Vec::from_iter(changes.iter().filter(|it| it.failure != Some(Failure::Refused)));
     let queries = Vec::from_iter(queries.iter().filter(|it| it.call.service == service));
-    let reference = Reference::replay(&requests, &writes);
+    let reference = Reference::replay(plan, &requests, &writes);
     let mut findings = Vec::new();
     let mut bound = |rule, count: usize, plain: usize, max: usize| {
         if count > max {
@@ -90,9 +96,7 @@ pub(super) fn compare(
     }
 
     let failed = requests.iter().filter(|it| it.succeeded == Some(false)).count();
-    let while_down = requests.iter().filter(|it| it.latency.is_none()).count();
-    let plain = reference.failed_reads;
-    bound("failed reads", failed, plain, plain + while_down.saturating_sub(1) / 20);
+    bound("failed reads", failed, reference.failed_reads, reference.failed_reads);
 
     // Only that incident overflows the namespace that is read, which may then be emptied.
     if incident != Incident::LateCommits {

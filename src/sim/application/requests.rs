@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
-use super::checker::{Read, Receipt};
+use super::checker::Receipt;
 use super::context::Cookie;
 use super::plan::{MS, SECOND};
 use super::schema::{CACHES, Kind, Row, team_name};
@@ -95,13 +95,14 @@ async fn read(service: &Arc<Service>) -> Option<()> {
             let receipt = Receipt { rule: "token", covers: requested, at: context.now() };
             lock(&context.checker).confirm(writer, service.id, receipt);
             let Some(value) = value else { return service.read(kind, row).await.map(drop) };
-            let read = Read { reader: service.id, kind, row, began: context.now(), value };
+            let read = service.hit(kind, row, value);
             lock(&context.checker).check(&read);
         }
         3..6 if plan.leases => {
             service.mesh.lease(CACHES[0], team_name(row)).grant(600 * SECOND).await.ok()?;
         }
         6 if plan.has_crowds => crowd(service, CROWD_ROWS + 2 * row).await?,
+        7..18 if plan.has_plain_readers => _ = service.read_plainly(row).await,
         _ => _ = service.read(kind, row).await,
     }
     Some(())
@@ -128,14 +129,13 @@ async fn crowd(service: &Arc<Service>, row: Row) -> Option<()> {
 
 async fn write(service: Arc<Service>, is_first: bool) -> Option<()> {
     let (service, context) = (&service, &service.context);
-    let (way, row) =
-        (context.pick(&Way::available(&context.plan)), hot_row(service, Duration::ZERO));
+    let (way, row) = (context.pick(&Way::available(service)), hot_row(service, Duration::ZERO));
     let mut transaction = Box::pin(Transaction::run(service, way, row));
     let counted = poll_fn(move |task| {
         service.write_steps.fetch_add(1, Relaxed);
         transaction.as_mut().poll(task)
     });
-    if way.survives_cancellation(service) {
+    if way.is_guarded(service) {
         cancellable(service, counted).await?;
     } else {
         counted.await?;

@@ -10,8 +10,8 @@ pub(super) const CACHES: [&str; 2] = ["users", "pages"];
 pub(super) type Row = u64;
 /// The number of a row, and the version of it that an entry was made from.
 pub(super) type Value = Versioned<Row>;
-/// The version of a row within a transaction that will roll back.
-pub(super) const UNCOMMITTED: u64 = u64::MAX;
+/// Plus the index of a change that will roll back, the version of its rows within its transaction.
+pub(super) const UNCOMMITTED: u64 = 1 << 63;
 
 /// A kind of entry. Each is derived from the previous kind that the run uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

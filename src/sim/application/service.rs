@@ -10,11 +10,12 @@ use futures_util::future::BoxFuture;
 use super::checker::{Caller, Read};
 use super::context::Context;
 use super::costs::{Call, OnDrop, Query};
-use super::plan::{LOAD_TIMEOUT, MS, SECOND};
+use super::plan::{LOAD_TIMEOUT, MS, Repeat, SECOND};
 use super::schema::{CACHES, Kind, Row, UNCOMMITTED, Value, team};
 use crate::cache::{Answer, Cache, Load, Loaded};
 use crate::loading::LoadingCache;
 use crate::mesh::Mesh;
+use crate::publish::EntryOptions;
 use crate::sim::wake_flag::lock;
 use crate::types::{Codec, CodecError, Raw};
 
@@ -27,8 +28,17 @@ pub(super) enum Role {
     Server,
     /// Writes for a moment, and then leaves or is killed.
     Job,
-    /// A server without `repeat_after` that only reads, standing in for an earlier release.
+    /// A server that only reads, and stands in for 0.1.3: it has no repeats and no time to live.
     Released,
+}
+
+/// The connection of an open transaction.
+#[derive(Clone, Copy)]
+pub(super) struct Connection {
+    /// The index of its change.
+    pub(super) change: usize,
+    /// Whether it has moved out of the task that began the write.
+    pub(super) is_spawned: bool,
 }
 
 pub(super) struct Service {
@@ -55,7 +65,7 @@ impl Service {
             started: context.now(),
             stays: role != Role::Job,
             is_released: role == Role::Released,
-            loses_records: role == Role::Job && context.plan.repeat_after.is_some(),
+            loses_records: role == Role::Job && context.plan.kills_jobs,
             ..Caller::default()
         });
         let (is_serving, write_steps, caches) = (true.into(), 0.into(), Default::default());
@@ -64,10 +74,16 @@ impl Service {
 
     pub(super) fn announces(&self) -> bool {
         match self.role {
-            Role::Server => self.context.plan.all_announce,
-            Role::Job => self.context.plan.repeat_after.is_some(),
+            Role::Server => self.context.plan.servers_announce,
+            Role::Job => self.context.plan.jobs_announce,
             Role::Released => false,
         }
+    }
+
+    /// Returns whether its process may end at any step of a write.
+    pub(super) fn may_be_killed(&self) -> bool {
+        let plan = &self.context.plan;
+        plan.drill.is_some() || self.role == Role::Job && plan.kills_jobs
     }
 
     pub(super) async fn sleep(&self, time: Duration) {
@@ -85,20 +101,28 @@ impl Service {
 
     fn open(self: &Arc<Self>, index: usize) -> Handles {
         let (plan, settings) = (&self.context.plan, self.context.plan.caches[index]);
-        lock(&self.context.checker).callers[self.id].opened = self.context.now();
+        lock(&self.context.checker).callers[self.id].opened[index] = Some(self.context.now());
         let builder = self.mesh.cache_builder::<Value>(CACHES[index]).capacity(1_024);
         let mut builder = builder.stale_while_revalidate(settings.keeps_stale);
         if let Some(bound) = plan.max_staleness {
             builder = builder.max_staleness(bound);
         }
-        if let Some(delay) = plan.repeat_after.filter(|_| self.role != Role::Released) {
-            builder = builder.repeat_after(delay);
+        let is_released = self.role == Role::Released;
+        match if is_released { Repeat::Disabled } else { plan.repeat } {
+            Repeat::Unset => {}
+            Repeat::After(delay) => builder = builder.repeat_after(delay),
+            Repeat::Disabled => builder = builder.repeat_after(Duration::ZERO),
+        }
+        if plan.omits_intents {
+            builder = builder.write_intents(false);
         }
         if settings.pushes {
             builder = builder.push(Raw);
         }
         if settings.refreshes {
             builder = builder.time_to_live(100 * SECOND);
+        } else if is_released {
+            builder = builder.time_to_live(Duration::MAX);
         }
         if plan.limits_loads {
             builder = builder.load_timeout(LOAD_TIMEOUT);
@@ -128,8 +152,25 @@ impl Service {
 
     /// Reads an entry in a random way and checks it. Returns `None` if it is marked as stale.
     pub(super) async fn read(self: &Arc<Self>, kind: Kind, row: Row) -> Option<Value> {
+        self.read_with(kind, row, self.context.plan.attachments(kind, row..row + 1)).await
+    }
+
+    /// Reads an innermost entry from a place in the application that does not know of its tag.
+    pub(super) async fn read_plainly(self: &Arc<Self>, row: Row) -> Option<Value> {
+        self.read_with(Kind::User, row, None).await
+    }
+
+    async fn read_with(
+        self: &Arc<Self>,
+        kind: Kind,
+        row: Row,
+        options: Option<EntryOptions>,
+    ) -> Option<Value> {
         let ((cache, loading), key) = (self.handles(kind), kind.key(row));
-        let options = self.context.plan.attachments(kind, row..row + 1);
+        let may_be_plain = self.may_be_plain(kind);
+        let is_plain = may_be_plain && options.is_none();
+        // `get` cannot ask for a tag.
+        let can_look_up = !may_be_plain || is_plain;
         let (this, began) = (Arc::clone(self), self.context.now());
         let fresh = |loaded: Loaded<Value>| loaded.stale.is_none().then_some(loaded.value);
         if kind == Kind::User {
@@ -137,8 +178,21 @@ impl Service {
         }
         let timed = OnDrop(|| lock(&self.context.costs).end_read(began, self.context.now()));
         let owner = Some(began);
-        let value = match (self.context.below(8), loading, options) {
-            (0..4, Some(loading), _) => fresh(loading.fetch_marked(key).await.ok()?)?,
+        let (choice, options) = match &self.context.plan {
+            plan if plan.has_only_plain_readers => (self.context.pick(&[0, 1, 4]), None),
+            plan if plan.counts_queries() => {
+                (self.context.below(8), options.or_else(|| Some(EntryOptions::new())))
+            }
+            _ => (self.context.below(8), options),
+        };
+        let value = match (choice, loading, options) {
+            (0..4, Some(loading), _) if !is_plain => {
+                if self.context.plan.caches[kind.cache()].shares_loads {
+                    // Another peer may run its loader.
+                    lock(&self.context.checker).count_load(self.id, row);
+                }
+                fresh(loading.fetch_marked(key).await.ok()?)?
+            }
             (4, _, None) => cache.read_through(key, || this.make(kind, row, owner)).await.ok()?,
             (0 | 7, _, None) => {
                 cache.get_or_load(key, move || this.make(kind, row, owner)).await.ok()?
@@ -149,25 +203,36 @@ impl Service {
             (4 | 7, _, Some(_)) => {
                 cache.read_through_with(key, |load| this.answer(load, true, owner)).await.ok()?
             }
-            // An incident counts queries, which reservations do not share.
-            (2 | 6, _, options) if self.context.plan.incident.is_none() => match cache.get(&key) {
-                Some(value) => value,
-                None => {
-                    // A reservation shares no load.
-                    drop(timed);
-                    let reservation = cache.reserve(key);
-                    let value = self.derive(kind, row, owner).await.ok()?;
-                    reservation.fill_with_options(value, &options.unwrap_or_default());
-                    value
+            // Reservations do not share their queries.
+            (2 | 6, _, options) if can_look_up && !self.context.plan.counts_queries() => {
+                match cache.get(&key) {
+                    Some(value) => value,
+                    None => {
+                        // A reservation shares no load.
+                        drop(timed);
+                        let reservation = cache.reserve(key);
+                        let value = self.derive(kind, row, owner).await.ok()?;
+                        if is_plain {
+                            reservation.fill(value);
+                        } else {
+                            reservation.fill_with_options(value, &options.unwrap_or_default());
+                        }
+                        value
+                    }
                 }
-            },
+            }
             _ => cache
                 .get_or_load_with(key, move |load| this.answer(load, true, owner))
                 .await
                 .ok()?,
         };
-        lock(&self.context.checker).check(&Read { reader: self.id, kind, row, began, value });
+        let read = Read { reader: self.id, kind, row, began, value, is_plain };
+        lock(&self.context.checker).check(&read);
         Some(value)
+    }
+
+    fn may_be_plain(&self, kind: Kind) -> bool {
+        self.context.plan.has_plain_readers && kind == Kind::User
     }
 
     /// Reads an entry on the connection of a transaction that has changed its row.
@@ -175,17 +240,21 @@ impl Service {
         self: Arc<Self>,
         kind: Kind,
         row: Row,
+        connection: Connection,
     ) -> BoxFuture<'static, io::Result<Value>> {
         Box::pin(async move {
             let (context, this) = (&self.context, Arc::clone(&self));
             let (cache, key) = (self.cache(kind), kind.key(row));
             let make = async move || {
-                let plan = &this.context.plan;
+                let (plan, Connection { change, is_spawned }) = (&this.context.plan, connection);
+                if !lock(&this.context.checker).count_uncommitted_load(change, is_spawned) {
+                    return Err(io::ErrorKind::NotConnected.into());
+                }
                 if let Some(inner) = plan.inner(kind) {
-                    return this.read_uncommitted(inner, row).await;
+                    return this.read_uncommitted(inner, row, connection).await;
                 }
                 this.await_query(row, None, Some(this.context.pick(&[MS, plan.query_max]))).await;
-                Ok(Value::new(UNCOMMITTED, row))
+                Ok(Value::new(UNCOMMITTED + change as u64, row))
             };
             let result = match context.plan.attachments(kind, row..row + 1) {
                 Some(options) => {
@@ -202,7 +271,22 @@ impl Service {
     /// Looks up an entry without loading it or opening its cache.
     pub(super) fn peek(&self, kind: Kind, row: Row) -> Option<Read> {
         let value = self.caches[kind.cache()].get()?.0.get(kind.key(row))?;
-        Some(Read { reader: self.id, kind, row, began: self.context.now(), value })
+        Some(self.hit(kind, row, value))
+    }
+
+    /// Describes a lookup that has just found `value`.
+    pub(super) fn hit(&self, kind: Kind, row: Row, value: Value) -> Read {
+        let is_plain = self.may_be_plain(kind);
+        Read { reader: self.id, kind, row, began: self.context.now(), value, is_plain }
+    }
+
+    /// Fills the cache from the primary, without a query that counts.
+    pub(super) fn warm_up(self: &Arc<Self>, row: Row) {
+        let context = &self.context;
+        let reservation = self.cache(Kind::User).reserve(Kind::User.key(row));
+        let value = lock(&context.database).row_at(row, context.now());
+        let options = context.plan.attachments(Kind::User, row..row + 1).unwrap_or_default();
+        reservation.fill_with_options(value, &options);
     }
 
     /// Caches a team from a transaction whose snapshot may grow older than `repeat_after`.
@@ -213,6 +297,7 @@ impl Service {
             self.sleep(context.time(50 * MS..2 * SECOND)).await;
             let value = lock(&context.database).row_at(row, snapshot);
             let options = context.plan.attachments(Kind::User, row..row + 1).unwrap_or_default();
+            lock(&context.checker).count_load(self.id, row);
             reservations.of(Kind::User.key(row)).fill_with_options(value, &options);
         }
     }
@@ -262,6 +347,7 @@ impl Service {
     ) -> BoxFuture<'a, io::Result<Value>> {
         Box::pin(async move {
             let context = &self.context;
+            lock(&context.checker).count_load(self.id, row);
             let Some(inner) = context.plan.inner(kind) else {
                 let (value, takes) = lock(&context.database).query(row, context.now());
                 self.await_query(row, owner, takes).await;

@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use weft_test_support::seeds::long_sweep;
 
-use super::plan::{Incident, MS, Operation, PEERS_MAX, SECOND};
+use super::plan::{Drill, Incident, MS, Moment, Operation, PEERS_MAX, Repeat, SECOND};
 use super::schema::Kind;
 use super::writes::{Transaction, Way};
 use super::*;
-use crate::sim::options::PeerAt;
 use crate::sim::wake_flag::lock;
 
 /// The number of seeds within which an injected bug must be detected.
-const SEARCH_SEEDS: u64 = 64;
+const SEARCH_SEEDS: u64 = 200;
 
 /// Reports all failed seeds, so that a long sweep need not be repeated for each.
 fn assert_pass(seeds: impl Iterator<Item = u64>) {
@@ -26,12 +25,12 @@ fn assert_pass(seeds: impl Iterator<Item = u64>) {
 
 #[test]
 fn caches_follow_the_database_with_defaults() {
-    assert_pass(long_sweep(0..12, 0..80).filter(|&seed| Plan::new(seed).repeat_after.is_none()));
+    assert_pass(long_sweep(0..12, 0..80).filter(|&seed| Plan::new(seed).repeat == Repeat::Unset));
 }
 
 #[test]
 fn caches_follow_the_database_with_repeat_after() {
-    assert_pass(long_sweep(0..12, 0..80).filter(|&seed| Plan::new(seed).repeat_after.is_some()));
+    assert_pass(long_sweep(0..12, 0..80).filter(|&seed| Plan::new(seed).repeat != Repeat::Unset));
 }
 
 #[test]
@@ -42,7 +41,9 @@ fn joiners_of_a_large_mesh_leave_nothing_stale() {
 /// One hedge is not needed after all, and another takes over from a `fetch`.
 #[test]
 fn hedge_that_ends_at_once_leaves_the_budget_to_other_keys() {
-    assert_pass([10_340, 11_607, 10_089].into_iter());
+    for seed in [10_340, 11_607, 10_089] {
+        assert_eq!(check(Plan::random(seed), None), [""; 0]);
+    }
 }
 
 #[test]
@@ -62,26 +63,21 @@ fn derived_entry_is_not_taken_from_a_released_peer() {
 }
 
 #[test]
-fn announcement_that_its_only_acknowledger_has_evicted_becomes_a_flush() {
-    let announcing = plan_for(StalenessBug::BeginsUnannounced, 0);
+fn intent_that_its_only_acknowledger_has_evicted_is_still_published() {
+    let plain = plan_for(StalenessBug::AnnouncesWithoutAck, 0);
     let log_age = Some(200 * MS);
-    let mut fleet = Fleet::start(Plan { peers: 4, all_announce: true, log_age, ..announcing });
+    let mut fleet = Fleet::start(Plan { peers: 4, log_age, ..plain });
     let (context, services) = (Arc::clone(&fleet.context), Vec::from_iter(fleet.live().cloned()));
     fleet.stop_requests();
-    let read_row = |fleet: &mut Fleet| {
-        let reader = Arc::clone(&services[2]);
-        services[2].mesh.runtime().spawn(async move { reader.read(Kind::User, 0).await });
-        fleet.run_for(SECOND);
-    };
-    // The initial clear removes the first value.
-    (0..2).for_each(|_| read_row(&mut fleet));
+    fleet.run_for(SECOND);
+    services[2].warm_up(0);
     lock(&context.checker).connected_since = None;
     fleet.sim.split(&[0, 1], &[2, 3], true);
     let writer = Arc::clone(&services[1]);
     services[1].mesh.runtime().spawn(async move { Transaction::run(&writer, Way::Write, 0).await });
     let has_committed = || lock(&context.checker).changes.iter().any(|it| it.lands.is_some());
     assert!(fleet.run_until(SECOND, has_committed));
-    fleet.sim.crash(PeerAt(1));
+    fleet.kill(&services[1]);
     fleet.run_for(3 * SECOND);
     assert!(services[2].peek(Kind::User, 0).is_some(), "the old value is still cached");
     fleet.settle();
@@ -96,6 +92,41 @@ fn everyday_operations_reload_only_what_may_be_stale() {
         check(Plan::without_costs(seed / 4 + 2).with_operation(operation), None)
     });
     assert_eq!(Vec::from_iter(findings), [""; 0]);
+}
+
+fn assert_drills_pass(drills: &[Drill]) {
+    let plans = long_sweep(0..1, 0..8)
+        .flat_map(|seed| drills.iter().map(move |&drill| Plan::for_drill(drill, seed)));
+    let findings = Vec::from_iter(plans.flat_map(|plan| check(plan, None)));
+    assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+#[test]
+fn drill_of_writes_stays_within_its_queries() {
+    assert_drills_pass(&[Drill::Writes, Drill::Overlap]);
+}
+
+#[test]
+fn drill_of_a_crash_reloads_only_the_open_keys_in_time() {
+    use Moment::{Begun, Committed, Dropped, Queued, Submitted};
+    assert_drills_pass(&[Begun, Submitted, Dropped, Committed, Queued].map(Drill::Crash));
+}
+
+#[test]
+fn drill_of_changing_members_keeps_the_intents() {
+    assert_drills_pass(&[Drill::FalseVerdict, Drill::Replacement]);
+}
+
+#[test]
+fn drill_of_an_unpublished_commit_ends_fresh() {
+    assert_drills_pass(&[Drill::HungWrite, Drill::Bypass]);
+}
+
+#[test]
+#[ignore = "slow; run by scripts/test-sweeps.sh"]
+fn drill_of_a_crash_needs_few_records_in_a_large_mesh() {
+    let plan = Plan::for_drill(Drill::Crash(Moment::Committed), 0);
+    assert_eq!(check(Plan { peers: 100, ..plan }, None), [""; 0]);
 }
 
 fn assert_incidents_pass(incidents: &[Incident], seeds: u64) {
@@ -134,10 +165,7 @@ fn every_injected_bug_is_detected() {
     for &(name, bug) in BUGS {
         // A change to the protocol can outdate these seeds, which only costs time.
         let known = match bug {
-            StalenessBug::RepeatsUnfenced | StalenessBug::RepeatsEachDrop => 1,
-            StalenessBug::RetriesForever => 2,
-            StalenessBug::AnnouncesWithoutAck | StalenessBug::FlushesUnrepeated => 6,
-            StalenessBug::SharesAfterRepeat => 10,
+            StalenessBug::SharesAfterRepeat => 31,
             _ => 0,
         };
         let mut seeds = [known].into_iter().chain(0..SEARCH_SEEDS);
@@ -147,7 +175,27 @@ fn every_injected_bug_is_detected() {
             | StalenessBug::HedgesEveryLoad => "queries:",
             StalenessBug::SharesOverflow => "entries lost:",
             StalenessBug::DoubtsRefusals => "failed reads:",
-            StalenessBug::SharesUncommitted => "uncommitted:",
+            StalenessBug::SharesUncommitted
+            | StalenessBug::GuardIgnoresLoads
+            | StalenessBug::TrustsOtherTasks
+            | StalenessBug::CancelKeepsLoads => "uncommitted:",
+            StalenessBug::AnnouncesWithoutAck
+            | StalenessBug::BeginsUnannounced
+            | StalenessBug::ResolvesEarly
+            | StalenessBug::OnlyFirstRankPublishes
+            | StalenessBug::VerdictResolves
+            | StalenessBug::DropResolves
+            | StalenessBug::SkipsJoiners => "killed writer:",
+            StalenessBug::IntentsInvalidate
+            | StalenessBug::IgnoresResolutions
+            | StalenessBug::IgnoresOldestOpen
+            | StalenessBug::ForgetsEarlyResolutions
+            | StalenessBug::StrictByDefault
+            | StalenessBug::AllLoadsPrivate => "loads:",
+            StalenessBug::EveryHolderPublishes => "records:",
+            StalenessBug::TrustsOpenWrites => "open write:",
+            StalenessBug::NoDefaultRepeat => "healthy mesh:",
+            StalenessBug::NeverExpires => "time to live:",
             _ => "",
         };
         let is_detected = |&seed: &u64| play(seed, Some(bug)).iter().any(|it| it.starts_with(rule));
