@@ -235,12 +235,24 @@ fn intent_beyond_the_limit_is_put_in_doubt() {
 
 #[test]
 fn intent_of_a_leaving_agent_clears_no_cache() {
-    let mut server = Server::start();
-    let mut writer = Client::writer(&server);
-    assert_eq!(writer.next()["type"], "ping");
-    begin(&server, "writer", 1);
-    server.leave();
-    assert_eq!(writer.changes(1)[0], "users key 1");
+    let mut leaving = Server::start();
+    let _writer = Client::writer(&leaving);
+    let mut watch = leaving.watch("?namespace=users");
+    assert_eq!(watch.next()["type"], "hello");
+    begin(&leaving, "writer", 1);
+    leaving.leave();
+    let record = watch.next();
+    assert_eq!(record["kind"], "cascade", "{record}");
+
+    // The streams of a leaving agent end at once, so another one gets the same record.
+    let server = Server::start();
+    let mut client = Client::caught_up(&server);
+    let reason = &record["reason"];
+    confirm(
+        &server,
+        json!({"namespace": "users", "keys": ["1"], "cascade": true, "reason": reason}),
+    );
+    assert_eq!(client.changes(1), ["users key 1"]);
 }
 
 #[test]
