@@ -36,7 +36,8 @@
 # in its own network namespace instead, and packets between them are delayed.
 # The broker benchmarks include Kafka if kcat is installed, whose mock cluster they use.
 # `staleness` is a separate, unoptimised program with its own --help. It needs PostgreSQL and Redis.
-# Requires Linux and cargo. Installs nothing.
+# Unless --systems omits them, it also builds the packages for Python and Node.js in the checkout.
+# Requires Linux and cargo. Installs nothing outside the checkout.
 # WEFT_BENCH_BINARY selects a prebuilt weft-bench instead of building one.
 # Exit codes: 0 success, 1 lost records or stale values, 2 invalid arguments, 4 failed to run.
 set -euo pipefail
@@ -55,12 +56,24 @@ fi
 PATH="$PATH:/usr/sbin:/usr/local/sbin"
 root="$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)"
 if [[ ${1-} == staleness ]]; then
-  # Its results are counts, so it shares the tests' build. `--examples` selects their features.
+  arguments=$*
+  PATH="$root/target/tools/node/bin:$PATH"
+  measures() {
+    [[ ! $arguments =~ --(systems|acknowledger) || $arguments =~ --systems[=\ ][a-z,]*$1 ]]
+  }
+  # Its results are counts and whole seconds, so it shares the tests' builds. `--examples` selects
+  # their features.
   (
     cd "$root"
     source scripts/lib/build.sh
-    cargo build --locked -p weft-features -p weft-bench-staleness --bins --examples
-  ) || exit 4
+    cargo build --locked -p weft-features -p weft-bench-staleness --bins --examples || exit
+    if measures node; then
+      source scripts/lib/node.sh
+      cargo build --locked -p weft-features -p weft-agent --bin weft --examples || exit
+      install_node_packages && npm --prefix node run --silent build || exit
+    fi
+    if measures python; then scripts/test-python.sh --python=default install; fi
+  ) >&2 || exit 4
   exec "$root/target/debug/weft-bench-staleness" "${@:2}"
 fi
 

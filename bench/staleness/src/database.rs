@@ -1,15 +1,14 @@
 //! The PostgreSQL servers, and the table of one trial.
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use sqlx::postgres::PgPoolOptions;
-use sqlx::{AssertSqlSafe, PgPool, PgTransaction};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, PgPool, PgTransaction};
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use weft_test_support::postgres::{Postgres, program};
 
@@ -18,8 +17,10 @@ use crate::wait;
 const STANDBY_DELAY: Duration = Duration::from_millis(300);
 
 /// The settings of both servers.
-const SETTINGS: [&str; 4] = [
+const SETTINGS: [&str; 5] = [
     "wal_level = logical",
+    // Each update has a connection of its own.
+    "max_connections = 300",
     // Each follower takes a slot and a sender, and one that has stopped may still hold them.
     "max_replication_slots = 20",
     "max_wal_senders = 20",
@@ -27,9 +28,11 @@ const SETTINGS: [&str; 4] = [
     "max_standby_streaming_delay = -1",
 ];
 
-/// Ten trials, each with a pool for loads and one for writes, stay below PostgreSQL's default limit
-/// of 100 connections.
+/// The size of the pool for loads, in a trial with its own database.
 const OWN_POOL_CONNECTIONS: u32 = 3;
+
+/// The error of an update that was never sent, and so has changed nothing.
+const REFUSED: &str = "refused";
 
 /// A primary and its delayed standby.
 pub(crate) struct Servers {
@@ -47,8 +50,6 @@ pub(crate) struct Database {
     server: PgPool,
     pub(crate) primary_url: String,
     pub(crate) standby_url: String,
-    /// Limits the writer's pool. Without it, all writes run concurrently.
-    pub(crate) writer_connections: Option<u32>,
 }
 
 impl Servers {
@@ -69,7 +70,6 @@ impl Servers {
             server: pool,
             primary_url: primary.url(),
             standby_url: standby.url(),
-            writer_connections: None,
         };
         Ok(Self { shared, standby, primary })
     }
@@ -88,7 +88,6 @@ impl Servers {
             server: self.shared.server.clone(),
             primary_url,
             standby_url,
-            writer_connections: Some(OWN_POOL_CONNECTIONS),
         })
     }
 }
@@ -104,7 +103,7 @@ impl Database {
             primary: self.primary.clone(),
             standby: self.standby.clone(),
             server: self.server.clone(),
-            source: self.primary.clone(),
+            reads_standby: Arc::default(),
             queries: Arc::default(),
             results: Arc::default(),
             gate: Arc::default(),
@@ -120,8 +119,7 @@ pub(crate) struct Table {
     pub(crate) primary: PgPool,
     standby: PgPool,
     server: PgPool,
-    /// The server that loads read.
-    source: PgPool,
+    reads_standby: Arc<AtomicBool>,
     queries: Arc<AtomicUsize>,
     /// The loads that have reached `gate` since it last closed.
     results: Arc<AtomicUsize>,
@@ -146,9 +144,21 @@ impl Table {
     pub(crate) async fn load(&self, row: i32) -> sqlx::Result<i32> {
         let sql = format!("SELECT version FROM {} WHERE id = {row}", self.name);
         self.queries.fetch_add(1, SeqCst);
-        let version = integer(&self.source, sql).await?;
+        let version = integer(self.source(), sql).await?;
         self.results.fetch_add(1, SeqCst);
         drop(self.gate.read().await);
+        Ok(version)
+    }
+
+    /// Changes a row in autocommit mode, and returns its new version.
+    pub(crate) async fn update(&self, row: i32) -> Result<i32> {
+        let options = self.primary.connect_options();
+        let mut connection = PgConnection::connect_with(&options).await.context(REFUSED)?;
+        let name = &self.name;
+        let sql =
+            format!("UPDATE {name} SET version = version + 1 WHERE id = {row} RETURNING version");
+        let version = sqlx::query_scalar(AssertSqlSafe(sql)).fetch_one(&mut connection).await?;
+        connection.close().await?;
         Ok(version)
     }
 
@@ -201,8 +211,8 @@ impl Table {
     }
 
     /// Directs loads to the standby, once it has the table.
-    pub(crate) async fn read_from_standby(&mut self) -> Result<()> {
-        self.source = self.standby.clone();
+    pub(crate) async fn read_from_standby(&self) -> Result<()> {
+        self.reads_standby.store(true, SeqCst);
         wait_for_count(&self.standby, &format!("pg_tables WHERE tablename = '{}'", self.name), 1)
             .await
     }
@@ -225,8 +235,13 @@ impl Table {
 
     /// Waits until loads see every update.
     pub(crate) async fn wait_for_commits(&self) -> Result<()> {
-        wait_for_count(&self.source, &format!("{} WHERE version > 0", self.name), self.changed)
+        wait_for_count(self.source(), &format!("{} WHERE version > 0", self.name), self.changed)
             .await
+    }
+
+    /// Returns the server that loads read.
+    fn source(&self) -> &PgPool {
+        if self.reads_standby.load(SeqCst) { &self.standby } else { &self.primary }
     }
 
     async fn begin_with(&self, sql: String) -> Result<PgTransaction<'static>> {
@@ -241,22 +256,9 @@ impl Table {
     }
 }
 
-/// Marks the error of an update that was never sent, and so has changed nothing.
-#[derive(Debug)]
-pub(crate) struct NotConnected;
-
-impl fmt::Display for NotConnected {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("cannot connect to the database")
-    }
-}
-
-/// Changes a row in autocommit mode, and returns its new version.
-pub(crate) async fn update(primary: &PgPool, table: &str, row: i32) -> Result<i32> {
-    let mut connection = primary.acquire().await.context(NotConnected)?;
-    let sql =
-        format!("UPDATE {table} SET version = version + 1 WHERE id = {row} RETURNING version");
-    Ok(sqlx::query_scalar(AssertSqlSafe(sql)).fetch_one(&mut *connection).await?)
+/// Returns whether [`Table::update`] could not connect, also if the error has crossed a channel.
+pub(crate) fn is_refused(error: &anyhow::Error) -> bool {
+    error.to_string() == REFUSED
 }
 
 pub(crate) async fn execute(server: &PgPool, sql: String) -> Result<()> {

@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures_util::future::{LocalBoxFuture, join_all};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::system::System::{self, Weft, WeftRepeating, WeftSource};
+use crate::system::System;
 use crate::trial::Trial;
-use crate::writer::Request;
+
+const WEFT: &[System] = &[System::Rust, System::Python, System::Node, System::Source];
 
 pub(crate) struct Fault {
     pub(crate) name: &'static str,
@@ -25,49 +26,49 @@ pub(crate) struct Fault {
 pub(crate) const FAULTS: &[Fault] = &[
     Fault {
         name: "Racing loads",
-        covered_by: &[Weft, WeftRepeating, WeftSource],
+        covered_by: WEFT,
         is_lasting: false,
         inject: |trial| Box::pin(racing_loads(trial)),
     },
     Fault {
         name: "Cancelled write",
-        covered_by: &[Weft, WeftRepeating, WeftSource],
+        covered_by: WEFT,
         is_lasting: false,
         inject: |trial| Box::pin(cancelled_write(trial)),
     },
     Fault {
         name: "Lagging standby",
-        covered_by: &[WeftRepeating, WeftSource],
+        covered_by: WEFT,
         is_lasting: false,
         inject: |trial| Box::pin(lagging_standby(trial)),
     },
     Fault {
         name: "Killed writer",
-        covered_by: &[WeftRepeating, WeftSource],
+        covered_by: WEFT,
         is_lasting: false,
         inject: |trial| Box::pin(killed_writer(trial)),
     },
     Fault {
         name: "Dropped connection",
-        covered_by: &[Weft, WeftRepeating, WeftSource],
+        covered_by: WEFT,
         is_lasting: false,
         inject: |trial| Box::pin(dropped_connection(trial)),
     },
     Fault {
         name: "Write that bypasses the application",
-        covered_by: &[WeftSource],
+        covered_by: &[System::Source],
         is_lasting: false,
         inject: |trial| Box::pin(bypassing_write(trial)),
     },
     Fault {
         name: "Database outage",
-        covered_by: &[Weft, WeftRepeating, WeftSource],
+        covered_by: WEFT,
         is_lasting: true,
         inject: |trial| Box::pin(outage(trial)),
     },
     Fault {
         name: "Database stall",
-        covered_by: &[Weft, WeftRepeating, WeftSource],
+        covered_by: WEFT,
         is_lasting: true,
         inject: |trial| Box::pin(stall(trial)),
     },
@@ -76,7 +77,7 @@ pub(crate) const FAULTS: &[Fault] = &[
 /// Needs an agent in the mesh.
 pub(crate) const SOLE_ACKNOWLEDGER: Fault = Fault {
     name: "Killed writer, one acknowledger",
-    covered_by: &[WeftRepeating],
+    covered_by: WEFT,
     is_lasting: false,
     inject: |trial| Box::pin(sole_acknowledger(trial)),
 };
@@ -87,7 +88,7 @@ async fn racing_loads(trial: &mut Trial) -> Result<()> {
     let held = trial.table.hold_loads().await;
     let write = async {
         trial.table.wait_for_held_loads(trial.copies()).await?;
-        trial.write().await?;
+        trial.writer.write().await?;
         trial.catch_up().await?;
         drop(held);
         Ok(())
@@ -100,9 +101,10 @@ async fn racing_loads(trial: &mut Trial) -> Result<()> {
 async fn cancelled_write(trial: &mut Trial) -> Result<()> {
     trial.warm(trial.table.rows()).await?;
     let locks = trial.table.lock_rows().await?;
-    trial.writer.request(Request::Begin).await?;
+    let writes = trial.writer.begin();
     trial.table.wait_for_blocked_updates().await?;
-    trial.writer.request(Request::Cancel).await?;
+    trial.writer.request("cancel", "").await?;
+    ensure!(join_all(writes).await.iter().all(Result::is_err), "a write was not cancelled");
     trial.reload().await?;
     locks.rollback().await?;
     trial.table.wait_for_commits().await
@@ -114,7 +116,7 @@ async fn lagging_standby(trial: &mut Trial) -> Result<()> {
     trial.warm(trial.table.rows()).await?;
     // On a busy machine, the standby's own delay could end before the reloads.
     trial.table.pause_standby().await?;
-    trial.write().await?;
+    trial.writer.write().await?;
     trial.reload().await?;
     trial.table.resume_standby().await?;
     trial.table.wait_for_commits().await
@@ -125,15 +127,16 @@ async fn lagging_standby(trial: &mut Trial) -> Result<()> {
 async fn killed_writer(trial: &mut Trial) -> Result<()> {
     trial.warm(trial.table.rows()).await?;
     let locks = trial.table.lock_rows().await?;
-    trial.writer.request(Request::BeginAndHang).await?;
+    trial.writer.process.hang_after_commits();
+    let _writes = trial.writer.begin();
     trial.table.wait_for_blocked_updates().await?;
     trial.reload().await?;
     locks.rollback().await?;
     trial.table.wait_for_commits().await?;
-    trial.writer.kill()
+    trial.writer.process.kill()
 }
 
-/// As [`killed_writer`], but readers can obtain the announcements only from the agent.
+/// As [`killed_writer`], but readers can obtain the intents only from the agent.
 async fn sole_acknowledger(trial: &mut Trial) -> Result<()> {
     trial.network.disconnect_readers();
     killed_writer(trial).await
@@ -149,9 +152,8 @@ async fn bypassing_write(trial: &mut Trial) -> Result<()> {
 async fn dropped_connection(trial: &mut Trial) -> Result<()> {
     trial.warm(trial.table.rows()).await?;
     trial.network.disconnect_readers();
-    trial.write().await?;
-    // Once the writer has a token, its invalidations have left its queue.
-    trial.writer.request(Request::Token).await?;
+    trial.writer.write().await?;
+    trial.drain_writer().await?;
     trial.network.reconnect_readers();
     // Without the token, which would tell Weft's readers what they missed.
     trial.catch_up_to(None).await
@@ -165,22 +167,21 @@ async fn outage(trial: &mut Trial) -> Result<()> {
     let start = Instant::now();
     // Rounds never overlap, so a busy machine does not let them share their failing loads.
     for second in 1..=trial.fault_duration.as_secs() {
-        trial.writer.request(Request::Begin).await?;
-        trial.writer.request(Request::FinishRefused).await?;
+        trial.writer.write_in_vain().await?;
         trial.catch_up_with_writer().await?;
         trial.attempt_reads().await;
         sleep_until(start + Duration::from_secs(second)).await;
     }
     trial.count_failed_reads();
     trial.table.accept_connections().await?;
-    trial.write().await?;
+    trial.writer.write().await?;
     trial.catch_up().await
 }
 
 /// Just after the writes, a lock on the table blocks every load, as a migration does.
 async fn stall(trial: &mut Trial) -> Result<()> {
     trial.warm(trial.table.rows()).await?;
-    trial.write().await?;
+    trial.writer.write().await?;
     trial.catch_up().await?;
     let lock = trial.table.lock().await?;
     // Like the requests of a service, reads keep arriving while earlier ones wait.

@@ -36,7 +36,7 @@ impl Follower {
         let mesh = config.join().await?;
         Ok(Self {
             mesh: mesh.clone(),
-            markers: mesh.cache_builder(NAMESPACE).build()?,
+            markers: marker::cache(&mesh, NAMESPACE)?,
             table: table.clone(),
             _task: JoinSet::from_iter([async move { source.follow(&mesh).await }]),
         })

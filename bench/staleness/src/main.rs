@@ -1,14 +1,16 @@
 //! Counts the values that faults leave stale. Run it with `scripts/bench-local.sh staleness`.
 //!
-//! A [`trial`] subjects one [`system`] to one of the [`faults`]. Its readers run in this process,
-//! and its [`writer`] in a child process. [`source`] is a second benchmark with the same
-//! dependencies.
+//! A [`trial`] subjects one [`system`] to one of the [`faults`]. Readers in Rust run in this
+//! process. The others and the [`writer`] are each a [`process`] behind a [`channel`]. [`source`] is
+//! a second benchmark with the same dependencies.
 
+mod channel;
 mod database;
 mod faults;
 mod follower;
 mod marker;
 mod network;
+mod process;
 mod report;
 mod source;
 mod system;
@@ -22,7 +24,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, ValueEnum};
-use futures_util::future::try_join_all;
+use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Barrier, Mutex};
 
@@ -32,8 +34,10 @@ use crate::system::System;
 use crate::trial::{Scale, Setting, Trial};
 
 /// How long readers keep reading after a fault. Weft invalidates a cancelled write for 36 s, and
-/// `repeat_after` adds up to 6.5 s, so this includes every query that they cause.
+/// its repeats add up to 6.5 s, so this includes every query that they cause.
 const OBSERVATION: Duration = Duration::from_secs(45);
+/// Outlasts the repeats of a trial's start, which could otherwise remove a stale value.
+const SETTLING: Duration = Duration::from_secs(7);
 const FULL: Scale = Scale { changed_rows: 20, fault_duration: Duration::from_secs(30) };
 const QUICK: Scale = Scale { changed_rows: 3, fault_duration: Duration::from_secs(3) };
 
@@ -43,7 +47,7 @@ const EXIT_INTERRUPTED: u8 = 130;
 /// Count the values that faults leave stale in Weft, in moka with Redis Pub/Sub, and in Redis.
 ///
 /// Starts a PostgreSQL primary, a delayed standby and Redis on loopback, and removes them at the
-/// end. Exits 1 if Weft leaves a value stale after a fault that its settings cover. Exits 4 if the
+/// end. Exits 1 if Weft leaves a value stale after a fault that it covers. Exits 4 if the
 /// benchmark cannot run.
 #[derive(Parser)]
 #[command(bin_name = "scripts/bench-local.sh staleness")]
@@ -51,8 +55,11 @@ struct Args {
     /// Use fewer rows and shorter faults, and stop early, which omits the later queries
     #[arg(long)]
     quick: bool,
-    /// Only kill a writer whose announcements reach no peer except an agent run from this binary
-    #[arg(long, value_name = "WEFT")]
+    /// Measure only these systems, separated by commas
+    #[arg(long, value_enum, value_delimiter = ',')]
+    systems: Vec<System>,
+    /// Only kill a Rust writer whose intents reach no peer except an agent run from this binary
+    #[arg(long, value_name = "WEFT", conflicts_with = "systems")]
     acknowledger: Option<PathBuf>,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
@@ -116,9 +123,10 @@ async fn compare(args: &Args) -> Result<ExitCode> {
                 "{} is not a file; run scripts/compat.sh build",
                 path.display()
             );
-            (&[SOLE_ACKNOWLEDGER], &[System::Weft, System::WeftRepeating])
+            (&[SOLE_ACKNOWLEDGER], &[System::Rust])
         }
-        None => (FAULTS, &System::ALL),
+        None if args.systems.is_empty() => (FAULTS, System::value_variants()),
+        None => (FAULTS, &args.systems),
     };
     eprintln!("staleness: starting PostgreSQL and Redis");
     let setting = Setting::start(if args.quick { QUICK } else { FULL }, agent)?;
@@ -129,6 +137,7 @@ async fn compare(args: &Args) -> Result<ExitCode> {
         let mut trial = Trial::start(&setting, number, system, fault.is_lasting).await?;
         // A follower cannot create its slot while another trial's fault keeps a transaction open.
         started.wait().await;
+        tokio::time::sleep(SETTLING).await;
         {
             let _turn = if fault.is_lasting { None } else { Some(turn.lock().await) };
             eprintln!("staleness: {}: {}", fault.name, system.name());
@@ -141,17 +150,27 @@ async fn compare(args: &Args) -> Result<ExitCode> {
         anyhow::Ok(Outcome { fault: fault.name, system: system.name(), must_be_fresh, counts })
     };
     // One thread relays the packets of all trials, so the lasting faults run after the others.
+    // Python and Node.js also run apart, because each of their trials has four or eight processes.
+    let (in_rust, others): (Vec<System>, _) = systems.iter().partition(|it| it.is_in_rust());
+    let groups = others.chunks(1).chain([&in_rust[..]]);
     let mut outcomes = Vec::new();
-    for batch in faults.chunk_by(|a, b| a.is_lasting == b.is_lasting) {
-        let pairs =
-            batch.iter().flat_map(|fault| systems.iter().map(move |system| (fault, *system)));
-        let started = Barrier::new(batch.len() * systems.len());
-        let trials = (outcomes.len()..).zip(pairs).map(async |(number, (fault, system))| {
-            let outcome = measure(number, fault, system, &started).await;
-            outcome.with_context(|| format!("{}: {}", fault.name, system.name()))
-        });
-        outcomes.extend(try_join_all(trials).await?);
+    for group in groups.filter(|group| !group.is_empty()) {
+        for batch in faults.chunk_by(|a, b| a.is_lasting == b.is_lasting) {
+            let pairs =
+                batch.iter().flat_map(|fault| group.iter().map(move |system| (fault, *system)));
+            let started = Barrier::new(batch.len() * group.len());
+            let trials = (outcomes.len()..).zip(pairs).map(async |(number, (fault, system))| {
+                let outcome = measure(number, fault, system, &started).await;
+                outcome.with_context(|| format!("{}: {}", fault.name, system.name()))
+            });
+            // Unordered, because after a failed start the earlier trials wait for ever.
+            outcomes.extend(FuturesUnordered::from_iter(trials).try_collect::<Vec<_>>().await?);
+        }
     }
+    outcomes.sort_by_key(|outcome| {
+        let fault = faults.iter().position(|fault| fault.name == outcome.fault);
+        (fault, systems.iter().position(|system| system.name() == outcome.system))
+    });
     match args.output {
         Format::Table => report::print_table(&outcomes)?,
         Format::Json => report::print_json(&outcomes)?,

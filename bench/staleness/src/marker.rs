@@ -4,13 +4,19 @@ use std::time::Duration;
 
 use anyhow::Result;
 use sqlx::PgPool;
-use weft::Cache;
+use weft::{Cache, Mesh};
 
 use crate::database::{Table, execute};
 use crate::wait;
 
 /// Short, because a benchmark reports how long a marker takes.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Creates a cache from which only the source removes entries.
+pub(crate) fn cache(mesh: &Mesh, namespace: &str) -> Result<Cache<i32>> {
+    let builder = mesh.cache_builder(namespace);
+    Ok(builder.repeat_after(Duration::ZERO).time_to_live(Duration::MAX).build()?)
+}
 
 /// Waits until the follower of `table` has published all earlier commits, and its first flush.
 /// Returns the marker's key.

@@ -20,6 +20,10 @@ pub(crate) const READERS: usize = 3;
 pub(crate) const WRITER: usize = READERS;
 pub(crate) const AGENT: usize = WRITER + 1;
 
+/// The address that peers bind. A relay has its peer's port on 127.0.0.1, because Python can
+/// advertise another address but not another port.
+const PRIVATE_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
 /// The addresses that one host uses.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Addresses {
@@ -40,8 +44,9 @@ impl Network {
     pub(crate) async fn start(redis: SocketAddr) -> io::Result<Self> {
         let mut hosts = Vec::new();
         for _ in 0..=AGENT {
-            let public = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-            hosts.push(Host { private: ports::reserve(), public });
+            let address = ports::reserve();
+            let private = (PRIVATE_IP, address.port()).into();
+            hosts.push(Host { private, public: UdpSocket::bind(address).await? });
         }
         let relay = Arc::new(Relay { hosts, is_cut: AtomicBool::new(false) });
         let tasks = (0..=AGENT).map(|host| Arc::clone(&relay).forward(host)).collect();

@@ -26,13 +26,17 @@ pub(crate) fn print_table(outcomes: &[Outcome]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     for group in outcomes.chunk_by(|a, b| a.fault == b.fault) {
         let failed = if group[0].counts.failed_reads.is_some() { "  failed reads" } else { "" };
-        writeln!(out, "\n{:36}{:>10}{:>10}{failed}", group[0].fault, "left stale", "queries")?;
+        writeln!(out, "\n{:36}  left stale  fresh after   queries{failed}", group[0].fault)?;
         for outcome in group {
-            let Counts { stale, values, queries, failed_reads } = outcome.counts;
+            let Counts { stale, values, fresh_after_seconds, queries, failed_reads } =
+                outcome.counts;
             let stale = format!("{stale} of {values}");
+            let fresh =
+                fresh_after_seconds.map(|seconds| format!("{seconds} s")).unwrap_or_default();
             let failed = failed_reads.map(|count| format!("{count:>14}")).unwrap_or_default();
             let verdict = if outcome.has_failed() { "  FAIL" } else { "" };
-            writeln!(out, "  {:34}{stale:>10}{queries:>10}{failed}{verdict}", outcome.system)?;
+            let system = outcome.system;
+            writeln!(out, "  {system:34}{stale:>12}{fresh:>13}{queries:>10}{failed}{verdict}")?;
         }
     }
     Ok(())

@@ -2,8 +2,7 @@
 
 use std::cell::Cell;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -13,9 +12,11 @@ use weft_test_support::servers::Server;
 
 use crate::database::{Servers, Table};
 use crate::follower::Follower;
-use crate::network::{AGENT, Addresses, Network, READERS, WRITER};
+use crate::network::{AGENT, Network, READERS, WRITER};
+use crate::process::{Process, start_agent};
 use crate::system::{Client, ClientConfig, System};
-use crate::writer::{Request, Writer, WriterConfig};
+use crate::wait;
+use crate::writer::Writer;
 
 /// Short enough that each of Weft's repeated invalidations causes its own reload.
 pub(crate) const READ_INTERVAL: Duration = Duration::from_millis(250);
@@ -48,6 +49,10 @@ pub(crate) struct Counts {
     pub(crate) stale: usize,
     /// The final reads of changed rows: one per row and reader.
     pub(crate) values: usize,
+    /// If no final read is stale, the time from the fault's end to the first round of reads from
+    /// which none was, rounded up. It is 0 if no read at all was stale.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) fresh_after_seconds: Option<u128>,
     /// The loads since the caches were warm.
     pub(crate) queries: usize,
     /// The reads during a lasting fault that had no value by its end.
@@ -55,9 +60,32 @@ pub(crate) struct Counts {
     pub(crate) failed_reads: Option<usize>,
 }
 
+enum Reader {
+    /// Runs in this process.
+    Rust(Client),
+    Other(Box<Process>),
+}
+
+impl Reader {
+    async fn start(config: &ClientConfig, table: &Table) -> Result<Self> {
+        Ok(if config.system.is_in_rust() {
+            Self::Rust(Client::start(config).await?)
+        } else {
+            Self::Other(Box::new(Process::start(config, table).await?))
+        })
+    }
+
+    async fn read(&self, table: &Table, row: i32) -> Result<i32> {
+        match self {
+            Self::Rust(client) => client.read(table, row).await,
+            Self::Other(process) => process.read(row).await,
+        }
+    }
+}
+
 pub(crate) struct Trial {
     system: System,
-    readers: Vec<Client>,
+    readers: Vec<Reader>,
     pub(crate) writer: Writer,
     pub(crate) table: Table,
     pub(crate) network: Network,
@@ -65,12 +93,13 @@ pub(crate) struct Trial {
     /// The reads of [`Self::attempt_reads`] that have failed or are still waiting.
     unanswered_reads: Cell<usize>,
     failed_reads: Cell<Option<usize>>,
+    last_marker: Cell<i32>,
     follower: Option<Follower>,
     _agent: Option<Server>,
 }
 
 impl Trial {
-    /// Starts the readers and the writer, and waits until they are in a steady state.
+    /// Starts the readers and the writer, and waits until invalidations reach the readers.
     pub(crate) async fn start(
         setting: &Setting,
         number: usize,
@@ -85,21 +114,19 @@ impl Trial {
         };
         let table = database.create_table(&name, setting.scale.changed_rows).await?;
         let network = Network::start(setting.redis.addr()).await?;
-        let addresses = network.addresses(AGENT)?;
-        let agent = setting.agent.as_ref().map(|binary| start_agent(binary, &name, addresses));
-        let has_source = system == System::WeftSource;
-        let members = READERS + 1 + usize::from(agent.is_some() || has_source);
+        let has_source = system == System::Source;
+        let members = READERS + 1 + usize::from(setting.agent.is_some() || has_source);
         let config = |host| {
             let addresses = network.addresses(host)?;
             anyhow::Ok(ClientConfig { system, name: name.clone(), host, members, addresses })
         };
-        let writer = Writer::start(&WriterConfig {
-            client: config(WRITER)?,
-            primary_url: database.primary_url.clone(),
-            connections: database.writer_connections,
-            rows: table.changed_rows(),
-        })?;
-        let readers = (0..READERS).map(async |host| Client::start(&config(host)?).await);
+        let agent = match &setting.agent {
+            Some(binary) => Some(start_agent(binary, &config(AGENT)?).await?),
+            None => None,
+        };
+        let process = Process::start(&config(WRITER)?, &table).await?;
+        let writer = Writer { process, rows: table.changed_rows() };
+        let readers = (0..READERS).map(async |host| Reader::start(&config(host)?, &table).await);
         let follower = async {
             if !has_source {
                 return Ok(None);
@@ -117,11 +144,17 @@ impl Trial {
             fault_duration: setting.scale.fault_duration,
             unanswered_reads: Cell::new(0),
             failed_reads: Cell::new(None),
+            last_marker: Cell::new(0),
             follower,
             _agent: agent,
         };
+        if !system.is_in_rust() {
+            // A process caches once it has joined.
+            let marker = trial.next_marker();
+            let processes = trial.reader_processes().chain([&trial.writer.process]);
+            try_join_all(processes.map(|process| process.cache_marker(marker))).await?;
+        }
         trial.catch_up().await?;
-        try_join_all(trial.readers.iter().map(Client::settle)).await?;
         Ok(trial)
     }
 
@@ -140,7 +173,7 @@ impl Trial {
 
     /// Has every reader read every row concurrently, during a lasting fault.
     pub(crate) async fn attempt_reads(&self) {
-        let read = async |reader: &Client, row| {
+        let read = async |reader: &Reader, row| {
             self.unanswered_reads.update(|count| count + 1);
             if reader.read(&self.table, row).await.is_ok() {
                 self.unanswered_reads.update(|count| count - 1);
@@ -162,13 +195,6 @@ impl Trial {
         Ok(())
     }
 
-    /// Changes the rows, and waits until the writes have returned.
-    pub(crate) async fn write(&self) -> Result<()> {
-        self.writer.request(Request::Begin).await?;
-        self.writer.request(Request::Finish).await?;
-        Ok(())
-    }
-
     /// Waits until the readers have applied the writer's and the follower's invalidations so far.
     pub(crate) async fn catch_up(&self) -> Result<()> {
         if let Some(follower) = &self.follower {
@@ -179,12 +205,36 @@ impl Trial {
 
     /// Like [`Self::catch_up`], but omits the follower, and so needs no database.
     pub(crate) async fn catch_up_with_writer(&self) -> Result<()> {
-        self.catch_up_to(self.writer.request(Request::Token).await?.as_deref()).await
+        if self.system.is_in_rust() {
+            return self.catch_up_to(Some(&self.writer.request("token", "").await?)).await;
+        }
+        // Python and Node.js have no consistency tokens, so a marker follows the invalidations.
+        let marker = self.next_marker();
+        let cached = self.reader_processes().map(|process| process.cache_marker(marker));
+        let cached = try_join_all(cached).await?;
+        self.writer.request("invalidate", &marker.to_string()).await?;
+        for (process, value) in self.reader_processes().zip(cached) {
+            wait::until("the marker arrives", async || Ok(process.read(marker).await? != value))
+                .await?;
+        }
+        Ok(())
     }
 
-    /// Calls [`Client::catch_up`] on every reader.
+    /// Waits until the writer has sent its invalidations. Only in Rust can a write return earlier.
+    pub(crate) async fn drain_writer(&self) -> Result<()> {
+        if self.system.is_in_rust() {
+            self.writer.request("token", "").await?;
+        }
+        Ok(())
+    }
+
+    /// Calls [`Client::catch_up`] on every reader in Rust.
     pub(crate) async fn catch_up_to(&self, token: Option<&str>) -> Result<()> {
-        try_join_all(self.readers.iter().map(|reader| reader.catch_up(token))).await?;
+        let waits = self.readers.iter().filter_map(|reader| match reader {
+            Reader::Rust(client) => Some(client.catch_up(token)),
+            Reader::Other(_) => None,
+        });
+        try_join_all(waits).await?;
         Ok(())
     }
 
@@ -197,32 +247,44 @@ impl Trial {
 
     /// Keeps reading every row for `at_least`, and up to `at_most` while any value is stale.
     pub(crate) async fn observe(&self, at_least: Duration, at_most: Duration) -> Result<Counts> {
+        let start = Instant::now();
         self.table.wait_for_commits().await?;
-        let (expected, start) = (self.table.versions().await?, Instant::now());
+        let expected = self.table.versions().await?;
+        let mut fresh_after = None;
+        let mut was_ever_stale = false;
         loop {
             let elapsed = start.elapsed();
             let read = self.read(self.table.rows()).await?;
             let stale = read.iter().zip(expected.iter().cycle()).filter(|(a, b)| a != b).count();
+            was_ever_stale |= stale > 0;
+            if stale > 0 {
+                fresh_after = None;
+            } else {
+                fresh_after.get_or_insert(if was_ever_stale { elapsed } else { Duration::ZERO });
+            }
             if elapsed >= if stale == 0 { at_least } else { at_most } {
-                let values = self.table.changed_rows().len() * READERS;
-                let (queries, failed_reads) = (self.table.take_queries(), self.failed_reads.get());
-                return Ok(Counts { stale, values, queries, failed_reads });
+                return Ok(Counts {
+                    stale,
+                    values: self.table.changed_rows().len() * READERS,
+                    fresh_after_seconds: fresh_after.map(|time| time.as_millis().div_ceil(1_000)),
+                    queries: self.table.take_queries(),
+                    failed_reads: self.failed_reads.get(),
+                });
             }
             tokio::time::sleep(READ_INTERVAL).await;
         }
     }
-}
 
-fn start_agent(binary: &Path, cluster: &str, addresses: Addresses) -> Server {
-    let mut agent = Server::new(|_, port| {
-        let Addresses { bind, advertise, seed, .. } = addresses;
-        let mut command = Command::new(binary);
-        command.env_clear();
-        command.args(["agent", "--name=agent", "--cluster", cluster]);
-        command.args([format!("--bind={bind}"), format!("--advertise={advertise}")]);
-        command.args([format!("--seed={seed}"), format!("--http=127.0.0.1:{port}")]);
-        command
-    });
-    agent.restart();
-    agent
+    fn reader_processes(&self) -> impl Iterator<Item = &Process> {
+        self.readers.iter().filter_map(|reader| match reader {
+            Reader::Rust(_) => None,
+            Reader::Other(process) => Some(&**process),
+        })
+    }
+
+    /// Returns an unused marker, since the repeat of an earlier one would look like its arrival.
+    fn next_marker(&self) -> i32 {
+        self.last_marker.update(|marker| marker - 1);
+        self.last_marker.get()
+    }
 }

@@ -1,139 +1,90 @@
-//! The process that changes a trial's rows.
-//!
-//! Its standard input is a socket, on which it answers each [`Request`] with a line of JSON. It
-//! exits when the socket closes, so it does not outlive the benchmark.
+//! The process that changes a trial's rows, and its program for the systems in Rust.
 
 use std::ops::Range;
-use std::os::fd::{AsFd as _, OwnedFd};
-use std::process::{Child, Command};
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, ensure};
-use serde::{Deserialize, Serialize};
-use sqlx::postgres::PgPoolOptions;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::future::{join_all, try_join_all};
 use tokio::net::UnixStream;
-use tokio::sync::Mutex;
-use tokio::task::JoinSet;
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
-use crate::database::{self, NotConnected};
+use crate::channel::Channel;
+use crate::database::is_refused;
+use crate::process::Process;
 use crate::system::{Client, ClientConfig};
 use crate::wait::TIMEOUT;
 
-type Channel = Lines<BufReader<UnixStream>>;
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct WriterConfig {
-    pub(crate) client: ClientConfig,
-    pub(crate) primary_url: String,
-    /// The size of the pool. By default, each row has a connection.
-    pub(crate) connections: Option<u32>,
+pub(crate) struct Writer {
+    pub(crate) process: Process,
     pub(crate) rows: Range<i32>,
 }
 
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Request {
-    /// Starts one write per row.
-    Begin,
-    /// Like `Begin`, but each write stops right after its commit.
-    BeginAndHang,
-    /// Waits until the writes have returned.
-    Finish,
-    /// Like `Finish`, but the database must have refused each write's connection.
-    FinishRefused,
-    /// Drops the writes' futures, as a server does when a request times out.
-    Cancel,
-    /// Returns [`Client::token`].
-    Token,
-}
-
-/// A running writer, which is killed on drop.
-pub(crate) struct Writer {
-    process: Child,
-    channel: Mutex<Channel>,
-}
-
 impl Writer {
-    pub(crate) fn start(config: &WriterConfig) -> Result<Self> {
-        let (ours, theirs) = UnixStream::pair()?;
-        let process = Command::new(std::env::current_exe()?)
-            .args(["--writer", &serde_json::to_string(config)?])
-            .stdin(OwnedFd::from(theirs.into_std()?))
-            .spawn()?;
-        Ok(Self { process, channel: Mutex::new(BufReader::new(ours).lines()) })
+    /// Starts one write per row at once, and returns the waits for their ends.
+    pub(crate) fn begin(&self) -> Vec<impl Future<Output = Result<String>> + use<>> {
+        self.rows.clone().map(|row| self.process.channel.call("write", row)).collect()
     }
 
-    pub(crate) async fn request(&self, request: Request) -> Result<Option<String>> {
-        let mut channel = self.channel.lock().await;
-        send(&mut channel, &request).await?;
-        let response = tokio::time::timeout(TIMEOUT, channel.next_line()).await;
-        let line = response.context("waiting for the writer")??.context("the writer exited")?;
-        Ok(serde_json::from_str(&line)?)
-    }
-
-    /// Sends SIGKILL, and waits until the process has ended.
-    pub(crate) fn kill(&mut self) -> Result<()> {
-        self.process.kill()?;
-        self.process.wait()?;
+    /// Changes the rows, and waits until the writes have returned.
+    pub(crate) async fn write(&self) -> Result<()> {
+        timeout(TIMEOUT, try_join_all(self.begin())).await.context("waiting for the writes")??;
         Ok(())
     }
-}
 
-impl Drop for Writer {
-    fn drop(&mut self) {
-        self.kill().ok();
-    }
-}
-
-/// Runs the writer in this process. `config` is a [`WriterConfig`] in JSON.
-pub(crate) async fn serve(config: &str) -> Result<()> {
-    let config: WriterConfig = serde_json::from_str(config)?;
-    let socket = std::io::stdin().as_fd().try_clone_to_owned()?;
-    let mut channel = BufReader::new(UnixStream::from_std(socket.into())?).lines();
-    let client = Arc::new(Client::start(&config.client).await?);
-    let mut writes = JoinSet::new();
-    while let Some(line) = channel.next_line().await? {
-        let (request, mut response) = (serde_json::from_str(&line)?, None);
-        match request {
-            Request::Begin | Request::BeginAndHang => {
-                writes = begin(&config, &client, request == Request::BeginAndHang)?;
-            }
-            Request::Finish => {
-                while let Some(result) = writes.join_next().await {
-                    result??;
-                }
-            }
-            Request::FinishRefused => {
-                while let Some(result) = writes.join_next().await {
-                    let was_refused = result?.is_err_and(|error| error.is::<NotConnected>());
-                    ensure!(was_refused, "a write was not refused during the outage");
-                }
-            }
-            Request::Cancel => writes.shutdown().await,
-            Request::Token => response = client.token().await?,
+    /// Like [`Self::write`], but the database must refuse each write's connection.
+    pub(crate) async fn write_in_vain(&self) -> Result<()> {
+        let results = timeout(TIMEOUT, join_all(self.begin())).await;
+        for result in results.context("waiting for the writes")? {
+            ensure!(result.as_ref().is_err_and(is_refused), "a write was not refused: {result:?}");
         }
-        send(&mut channel, &response).await?;
+        Ok(())
     }
-    Ok(())
+
+    /// Sends another request of the [protocol](crate::channel), and waits for its result.
+    pub(crate) async fn request(&self, verb: &str, argument: &str) -> Result<String> {
+        let result = timeout(TIMEOUT, self.process.channel.call(verb, argument)).await;
+        result.context("waiting for the writer")?
+    }
 }
 
-fn begin(config: &WriterConfig, client: &Arc<Client>, hangs: bool) -> Result<JoinSet<Result<()>>> {
-    // The pool closes with the last write, which frees its connections for the next trial.
-    let connections = config.connections.unwrap_or(config.rows.len().try_into()?);
-    let pool =
-        PgPoolOptions::new().max_connections(connections).connect_lazy(&config.primary_url)?;
-    let write = |row| {
-        let (client, pool, table) = (Arc::clone(client), pool.clone(), config.client.name.clone());
-        let update = async move {
-            let version = database::update(&pool, &table, row).await?;
-            if hangs { std::future::pending().await } else { Ok(version) }
-        };
-        async move { client.write(row, Box::pin(update)).await }
-    };
-    Ok(config.rows.clone().map(write).collect())
+/// The Rust counterpart of `bench/python_staleness.py` and `node/bench/staleness.ts`.
+struct Program {
+    client: Client,
+    channel: Channel,
+    cancellation: Notify,
 }
 
-async fn send(channel: &mut Channel, message: &impl Serialize) -> Result<()> {
-    let line = serde_json::to_string(message)? + "\n";
-    Ok(channel.get_mut().write_all(line.as_bytes()).await?)
+impl Program {
+    async fn handle(self: Arc<Self>, verb: String, argument: String) -> Result<String> {
+        match verb.as_str() {
+            "write" => {
+                let row = argument.parse()?;
+                let channel = self.channel.clone();
+                let update = async move { Ok(channel.call("update", row).await?.parse()?) };
+                tokio::select! {
+                    result = self.client.write(row, Box::pin(update)) => result?,
+                    () = self.cancellation.notified() => bail!("cancelled"),
+                }
+            }
+            "cancel" => self.cancellation.notify_waiters(),
+            "token" => return Ok(self.client.token().await?.unwrap_or_default()),
+            _ => bail!("unknown request {verb}"),
+        }
+        Ok(String::new())
+    }
+}
+
+/// Runs the writer in this process. `config` is a [`ClientConfig`] in JSON.
+pub(crate) async fn serve(config: &str) -> Result<()> {
+    let config: ClientConfig = serde_json::from_str(config)?;
+    let socket = UnixStream::from_std(std::io::stdin().as_fd().try_clone_to_owned()?.into())?;
+    let (channel, outbox) = Channel::new();
+    let program = Arc::new(Program {
+        client: Client::start(&config).await?,
+        channel: channel.clone(),
+        cancellation: Notify::new(),
+    });
+    channel.serve(socket, outbox, |verb, row| Arc::clone(&program).handle(verb, row)).await
 }

@@ -8,8 +8,6 @@ use serde_json::Value;
 
 /// Three rows on each of three readers.
 const ALL: u64 = 9;
-/// Each of those values is read once a second during an outage of 3 s.
-const OUTAGE_READS: u64 = 3 * ALL;
 
 /// Asserts that a run passes, cleans up, and has these stale counts for each fault and system.
 /// Returns the results of its trials.
@@ -41,27 +39,26 @@ fn assert_stale<const SYSTEMS: usize>(
 
 #[test]
 fn each_system_survives_only_the_faults_that_it_covers() {
-    // Weft with defaults, with repeats and announcements, and with a source; then moka and Redis.
+    // Weft without and with a source, moka and Redis. Python and Node.js would need their builds.
     let expected = [
-        ("Racing loads", [0, 0, 0, 0, ALL]),
-        ("Cancelled write", [0, 0, 0, ALL, ALL]),
-        ("Lagging standby", [ALL, 0, 0, ALL, ALL]),
-        ("Killed writer", [ALL, 0, 0, ALL, ALL]),
-        ("Dropped connection", [0, 0, 0, 0, 0]),
-        ("Write that bypasses the application", [ALL, ALL, 0, ALL, ALL]),
-        ("Database outage", [0, 0, 0, 0, 0]),
-        ("Database stall", [0, 0, 0, 0, 0]),
+        ("Racing loads", [0, 0, 0, ALL]),
+        ("Cancelled write", [0, 0, ALL, ALL]),
+        ("Lagging standby", [0, 0, ALL, ALL]),
+        ("Killed writer", [0, 0, ALL, ALL]),
+        ("Dropped connection", [0, 0, 0, 0]),
+        ("Write that bypasses the application", [ALL, 0, ALL, ALL]),
+        ("Database outage", [0, 0, 0, 0]),
+        ("Database stall", [0, 0, 0, 0]),
     ];
-    let trials = assert_stale(&[], &expected);
+    let trials = assert_stale(&["--systems=rust,source,moka,redis"], &expected);
 
     let failed_reads = |fault: &str| {
         let row = trials.iter().filter(|trial| trial["fault"] == fault);
         Vec::from_iter(row.map(|trial| trial["failed_reads"].as_u64().expect("a count")))
     };
-    // A refused write invalidates nothing, unless it was announced. The count with a source depends
-    // on how soon its follower flushes.
+    // A refused write invalidates nothing. With a source, the count depends on its first flush.
     let refused = failed_reads("Database outage");
-    assert!(matches!(refused[..], [0, OUTAGE_READS, _, 0, 0]), "{refused:?}");
+    assert!(matches!(refused[..], [0, _, 0, 0]), "{refused:?}");
     // On a busy machine, a read of another row can also be waiting when the stall ends.
     let stalled = failed_reads("Database stall");
     assert!(stalled.iter().all(|&failed| failed >= ALL), "{stalled:?}");
@@ -69,8 +66,8 @@ fn each_system_survives_only_the_faults_that_it_covers() {
 
 #[test]
 #[ignore = "needs a build of the released version; run scripts/compat.sh"]
-fn mixed_versions_relay_the_announcements_of_a_killed_writer() {
+fn mixed_versions_relay_the_intents_of_a_killed_writer() {
     let agent =
         std::env::var("WEFT_RELEASED_BINARY").expect("run this test with scripts/compat.sh");
-    assert_stale(&["--acknowledger", &agent], &[("Killed writer, one acknowledger", [ALL, 0])]);
+    assert_stale(&["--acknowledger", &agent], &[("Killed writer, one acknowledger", [0])]);
 }

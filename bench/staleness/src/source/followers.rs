@@ -62,7 +62,7 @@ impl Followers {
         let mesh = Mesh::builder(table).name("reader").bind(seed).key(KEY.parse()?);
         let mesh =
             mesh.min_members(NAMES.len() + 1).remember_sources(directory.path()).start().await?;
-        let cache = mesh.cache_builder(table).build()?;
+        let cache = marker::cache(&mesh, table)?;
         let (primary, table) = (primary.clone(), table.to_owned());
         let mut followers =
             Self { processes: Vec::new(), primary, table, mesh, cache, _directory: directory };

@@ -29,7 +29,7 @@ pub(super) async fn measure(agent: &Path, pause: Duration) -> Result<String> {
     let servers = Servers::start()?;
     let (database, mut cases) = (&servers.shared, Vec::new());
     for (at, (_, mode, has_standby)) in CASES.into_iter().enumerate() {
-        let mut table = database.create_table(&format!("case_{at}"), CHANGED_ROWS).await?;
+        let table = database.create_table(&format!("case_{at}"), CHANGED_ROWS).await?;
         table.read_from_standby().await?;
         let standbys = Vec::from_iter(has_standby.then_some(&database.standby_url));
         let settings =

@@ -14,26 +14,33 @@ pub(crate) const NAMESPACE: &str = "rows";
 /// Changes a row in the database when it is awaited, and returns the new value.
 pub(crate) type Update = BoxFuture<'static, Result<i32>>;
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 pub(crate) enum System {
-    Weft,
-    /// With `repeat_after` and announced writes.
-    WeftRepeating,
-    /// With default caches, and a peer that follows the table in log mode, with `standbys`.
-    WeftSource,
+    /// Weft in Rust
+    Rust,
+    /// Weft in Python
+    Python,
+    /// Weft in Node.js, with an agent for each process
+    Node,
+    /// Weft in Rust, and a peer that follows the table in log mode, with `standbys`
+    Source,
+    /// moka with Redis Pub/Sub
     Moka,
+    /// Redis alone
     Redis,
 }
 
 impl System {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Weft, Self::WeftRepeating, Self::WeftSource, Self::Moka, Self::Redis];
+    pub(crate) const fn is_in_rust(self) -> bool {
+        !matches!(self, Self::Python | Self::Node)
+    }
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            Self::Weft => "Weft, defaults",
-            Self::WeftRepeating => "Weft, repeated and announced",
-            Self::WeftSource => "Weft with a source configured",
+            Self::Rust => "Weft in Rust",
+            Self::Python => "Weft in Python",
+            Self::Node => "Weft in Node.js",
+            Self::Source => "Weft in Rust, with a source",
             Self::Moka => "moka with Redis Pub/Sub",
             Self::Redis => "Redis alone",
         }

@@ -1,16 +1,11 @@
 //! Weft, with the calls of the README's example.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use weft::{Cache, Mesh, key};
 
-use super::config::{ClientConfig, NAMESPACE, System, Update};
-use crate::database::{NotConnected, Table};
+use super::config::{ClientConfig, NAMESPACE, Update};
+use crate::database::{Table, is_refused};
 use crate::wait::TIMEOUT;
-
-/// Must exceed the standby's lag, and the time from an announcement to its commit.
-const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 pub(crate) struct Peer {
     mesh: Mesh,
@@ -20,17 +15,8 @@ pub(crate) struct Peer {
 impl Peer {
     pub(super) async fn start(config: &ClientConfig) -> Result<Self> {
         let mesh = config.join().await?;
-        let mut builder = mesh.cache_builder(NAMESPACE);
-        if config.system == System::WeftRepeating {
-            builder = builder.repeat_after(REPEAT_AFTER);
-        }
-        let cache = builder.build()?;
+        let cache = mesh.cache(NAMESPACE)?;
         Ok(Self { mesh, cache })
-    }
-
-    /// Waits for the clear that follows the creation of a cache with `repeat_after`.
-    pub(super) async fn settle(&self) -> Result<()> {
-        Ok(tokio::time::timeout(TIMEOUT, self.cache.wait_for_pending_clears()).await?)
     }
 
     pub(super) async fn read(&self, table: &Table, row: i32) -> Result<i32> {
@@ -40,7 +26,7 @@ impl Peer {
     pub(super) async fn write(&self, row: i32, update: Update) -> Result<()> {
         let write = self.cache.begin_write(key(row)).await?;
         let value = match update.await {
-            Err(error) if error.is::<NotConnected>() => {
+            Err(error) if is_refused(&error) => {
                 write.cancel();
                 return Err(error);
             }

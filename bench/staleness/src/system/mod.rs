@@ -1,14 +1,14 @@
-//! The compared systems, each used as its documentation advises.
+//! The compared systems in Rust, each used as its documentation advises.
 //!
-//! No entry expires. All of them advise a time to live, and the benchmark counts the values that
-//! only it would correct.
+//! A trial ends before any entry would expire, so the benchmark counts the values that only a time
+//! to live would correct.
 
 mod cache_aside;
 mod config;
 mod mesh;
 mod pub_sub;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 
 use self::cache_aside::CacheAside;
 pub(crate) use self::config::{ClientConfig, NAMESPACE, System, Update};
@@ -26,20 +26,11 @@ pub(crate) enum Client {
 impl Client {
     pub(crate) async fn start(config: &ClientConfig) -> Result<Self> {
         Ok(match config.system {
-            System::Weft | System::WeftRepeating | System::WeftSource => {
-                Self::Weft(Peer::start(config).await?)
-            }
+            System::Rust | System::Source => Self::Weft(Peer::start(config).await?),
+            System::Python | System::Node => bail!("{} has its own program", config.system.name()),
             System::Moka => Self::Moka(PubSubCache::start(config).await?),
             System::Redis => Self::Redis(CacheAside::start(config).await?),
         })
-    }
-
-    /// Waits until nothing remains of the start that could remove a stale value.
-    pub(crate) async fn settle(&self) -> Result<()> {
-        match self {
-            Self::Weft(peer) => peer.settle().await,
-            Self::Moka(_) | Self::Redis(_) => Ok(()),
-        }
     }
 
     pub(crate) async fn read(&self, table: &Table, row: i32) -> Result<i32> {
