@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,8 @@ import weft_mesh as weft
 from support import MANUALS
 
 _numbers = itertools.count()
+# The names from `new_cache` and `near_settings`, which no later test uses.
+_ONE_TEST_NAME = re.compile(r"(cache|django)-\d+")
 
 
 @pytest.fixture(autouse=True)
@@ -25,6 +28,9 @@ def _private_mesh(monkeypatch, tmp_path_factory):
     weft.close()
     monkeypatch.undo()
     weft.configure()
+    # A transaction opens every cache, and a peer that has left still sweeps its own each second.
+    for name in [name for name in weft._table.tables if _ONE_TEST_NAME.fullmatch(name)]:
+        del weft._table.tables[name]
 
 
 @pytest.fixture(params=MANUALS)

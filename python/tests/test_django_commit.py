@@ -206,6 +206,15 @@ def test_rollback_invalidates_nothing(cache, name, published, monkeypatch, end):
     assert (cache.get(1), published) == ("old", [])
 
 
+def test_invalidation_after_a_manual_commit_needs_no_other(cache, name, published):
+    transaction.set_autocommit(False)
+    rename("new")
+    transaction.commit()
+    invalidate_on_commit(cache, 1)
+    invalidate_on_commit(cache, 2)
+    assert published == ["1", "2"]
+
+
 def test_turning_autocommit_on_invalidates_as_a_commit_does(name):
     assert name(1) == "old"
     transaction.set_autocommit(False)

@@ -341,6 +341,30 @@ def test_rollback_invalidates_nothing(cache, engine, name, other, published, kin
     assert (cache.get(1), published) == ("old", [])
 
 
+@pytest.mark.parametrize("is_first_outside", [False, True])
+@pytest.mark.parametrize("kind", ["session", "connection"])
+def test_invalidation_after_the_commit_needs_no_other(
+    cache, engine, published, kind, is_first_outside
+):
+    with Session(engine) if kind == "session" else engine.connect() as db:
+        db.execute(RENAME)
+        db.commit()
+        invalidate_on_commit(db, cache, 0) if is_first_outside else None
+        for key in (1, 2):
+            db.scalar(select(User.id))
+            invalidate_on_commit(db, cache, key)
+            assert published[-1] == str(key)
+
+
+def test_rollback_after_an_earlier_commit_invalidates_nothing(cache, engine, published):
+    with Session(engine) as session:
+        session.execute(RENAME)
+        session.commit()
+        session.execute(RENAME)
+        invalidate_on_commit(session, cache, 1)
+    assert published == []
+
+
 def test_refused_connection_invalidates_nothing(cache, published, tmp_path):
     unreachable = create_engine(f"sqlite:///{tmp_path}/missing/db")
 

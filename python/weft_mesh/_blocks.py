@@ -22,8 +22,8 @@ class Write:
                 try:
                     db.execute("UPDATE ...")
                 except DatabaseError:
-                    db.rollback()
                     write.cancel()
+                    db.rollback()
                     raise
                 db.commit()
 

@@ -69,6 +69,8 @@ class Transaction:
     doubt = 0
     # Whether some of its writes could outlast a rollback.
     may_have_committed = False
+    # Whether its invalidations may be for an earlier commit, and so cannot wait for its own.
+    is_after_commit = False
     # Whether the database has refused a probe, so that no query can read the transaction's writes.
     is_aborted = False
     # Whether only a coroutine can use its connection.
@@ -174,6 +176,7 @@ class Transaction:
         """Takes over the changes that were made for this transaction before it began."""
         last.is_open = False
         if last.pending:
+            self.is_after_commit = True
             self.defer(last.pending)
             last.release()
 

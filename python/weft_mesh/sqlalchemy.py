@@ -8,7 +8,7 @@ from sqlalchemy.orm import Session, scoped_session
 from . import _orm, _transactions
 from ._cache import Cache, change_of
 from ._cached import Cached
-from ._orm.sqlalchemy import commits_at_once, is_in_transaction, transaction_of, unwrapped, wait
+from ._orm.sqlalchemy import awaits_commit, is_in_transaction, transaction_of, unwrapped, wait
 from ._orm.wrapping import require_hooks
 
 if TYPE_CHECKING:
@@ -35,9 +35,9 @@ def invalidate_on_commit(
         invalidate_on_commit(session, users, 42, 43)         # keys of a Cache
         invalidate_on_commit(session, users, tag="user:42")  # a tag of a Cache
 
-    If no transaction has begun, or in autocommit mode, it invalidates at once, and again after the
-    next commit. Do not await it for an `AsyncSession`: the commit waits for the other processes,
-    without blocking the event loop.
+    It also invalidates at once in autocommit mode, if no transaction has begun, or if nothing was
+    written since the last commit. Do not await it for an `AsyncSession`: the commit waits for the
+    other processes, without blocking the event loop.
 
     `weft_mesh.django.invalidate_on_commit` describes what follows a rollback, a failed commit or a
     kill, which is the same here.
@@ -50,9 +50,11 @@ def invalidate_on_commit(
     require_hooks()
     change, transaction = change_of(target, args, kwargs), transaction_of(owner)
     transaction.defer([change])
-    if is_open := is_in_transaction(owner):
+    is_open = is_in_transaction(owner)
+    is_deferred = is_open and awaits_commit(owner)
+    if is_open:
         transaction.use(writes=True)
-    if is_open and not commits_at_once(owner):
+    if is_deferred:
         _transactions.defer(change)
         change.hold()
         return

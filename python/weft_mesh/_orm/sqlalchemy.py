@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 STATE = "_weft_mesh_state"
 # The attribute of a session that has the number of the load that created it.
 CREATOR = "_weft_mesh_creator"
+# Marks a connection or session that has committed a transaction.
+HAS_COMMITTED = "_weft_mesh_has_committed"
 # The sessions and connections that a context remembers. A request rarely has more than two.
 _RECENT_MAX = 4
 # Stands for the transactions of unknown age that have read the objects which a session adopts.
@@ -133,11 +135,14 @@ def is_in_transaction(owner: Connection | Session) -> bool:
     return owner.in_transaction() and not (isinstance(owner, Connection) and _is_autocommit(owner))
 
 
-def commits_at_once(owner: Connection | Session) -> bool:
-    """Returns whether the owner has a connection in autocommit mode."""
+def awaits_commit(owner: Connection | Session) -> bool:
+    """Returns whether the write behind an invalidation needs the open transaction's commit."""
     own = transaction_of(owner)
     members = own.members if isinstance(own, OfSession) else (own,)
-    return any(map(OfConnection.check_autocommit, members))
+    # After a commit, even reading an object's ID begins a transaction, which may never commit.
+    if HAS_COMMITTED in vars(owner) and not any(it.has_written for it in (own, *members)):
+        own.is_after_commit = True
+    return not (own.is_after_commit or any(map(OfConnection.check_autocommit, members)))
 
 
 def wait(peer: Peer, guard: Guard | None = None) -> None:
@@ -288,6 +293,7 @@ def _commit(root: RootTransaction, *, original: Method) -> None:
         original(root)
         return
     transaction = transaction_of(root.connection)
+    root.connection.__dict__[HAS_COMMITTED] = True
     for reference in transaction.sessions:
         if (session := reference()) and (own := transaction_of(session)).pending:
             transaction.defer(own.pending)

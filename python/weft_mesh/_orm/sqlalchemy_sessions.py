@@ -19,6 +19,7 @@ from .._transactions import argument_hooks, current_load
 from . import wrapping
 from .sqlalchemy import (
     CREATOR,
+    HAS_COMMITTED,
     STATE,
     OfSession,
     has_changed_rows,
@@ -70,10 +71,10 @@ def _link(session: Session, _begun: SessionTransaction, connection: Connection) 
 
 
 def _commit(session: Session) -> None:
-    own = session.__dict__.get(STATE)
     # A savepoint has this event too.
-    if own and own.pending and not session.in_nested_transaction():
-        own.may_have_committed = True
+    if not session.in_nested_transaction():
+        session.__dict__[HAS_COMMITTED] = True
+        transaction_of(session).may_have_committed = True
 
 
 def _end(session: Session, ended: SessionTransaction) -> None:

@@ -28,8 +28,8 @@ def invalidate_on_commit(
     which first waits up to a second until another process has their intents. A rollback invalidates
     nothing.
 
-    It also works with autocommit off. The transactions that `TestCase` opens are ignored, so tests
-    cache as production code does.
+    With autocommit off, it also invalidates at once if nothing was written since the last commit.
+    The transactions that `TestCase` opens are ignored, so tests cache as production code does.
 
     A commit that raises or is cancelled may still take effect, so the process then repeats the
     invalidations for 36 seconds. It does not after a constraint violation, or PostgreSQL's
@@ -38,7 +38,13 @@ def invalidate_on_commit(
     Raises TypeError or ValueError for an unusable key, and MeshError like `Cache.invalidate`.
     """
     change = change_of(target, args, kwargs)
-    if defer(connections[using or DEFAULT_DB_ALIAS], change):
+    connection = connections[using or DEFAULT_DB_ALIAS]
+    transaction = transaction_of(connection)
+    # With autocommit off, a transaction follows each commit, and may itself never commit.
+    if transaction and not (transaction.has_written or connection.in_atomic_block):
+        transaction.is_after_commit = True
+    defer(connection, change)
+    if transaction and not transaction.is_after_commit:
         _transactions.defer(change)
         change.hold()
     else:
