@@ -24,8 +24,7 @@ impl Request<'_> {
     /// Makes the request guard a commit. If it is invalid, finishing or dropping it reports that.
     pub(super) fn hold(&mut self, task: Option<u32>) {
         let Target { publisher, registry, .. } = self.target;
-        let held = registry.hold(published(self.records(true).unwrap_or_default()), publisher);
-        let records = self.records(false).unwrap_or_default();
+        let records = self.records().unwrap_or_default();
         let cache = self.target.cache();
         let had_cache = cache.is_some();
         let loads = cache.and_then(|cache| {
@@ -33,7 +32,9 @@ impl Request<'_> {
             let id = cache.begin_guard(&all, task)?;
             Some((cache, id))
         });
-        let records = if publisher.has_queue() { published(records) } else { Vec::new() };
+        let records = published(records);
+        let held = registry.hold(records.clone(), publisher);
+        let records = if publisher.has_queue() { records } else { Vec::new() };
         // A new intent may wait for the send window, so an earlier one stays open too.
         let intent = match self.held.as_mut().and_then(|guard| guard.intent.take()) {
             Some(mut intent) => {
@@ -73,7 +74,7 @@ impl Request<'_> {
             (Some((cache, id)), _) => cache.end_guard(*id),
             // A cache that was opened since has only values that were loaded meanwhile.
             (None, Some(cache)) if !guard.had_cache => {
-                for (record, _) in self.records(false).unwrap_or_default() {
+                for (record, _) in self.records().unwrap_or_default() {
                     Record::with_queued(&record, |record| {
                         record.translate(&*cache, |entries| cache.repeat(false, entries));
                     });
@@ -91,7 +92,7 @@ impl Request<'_> {
             return false;
         }
         let intent = guard.intent.take().map(Intent::doubt);
-        for (record, is_published) in self.records(false).unwrap_or_default() {
+        for (record, is_published) in self.records().unwrap_or_default() {
             let publisher = is_published.then_some(self.target.publisher);
             self.target.registry.doubt(record, publisher, intent.clone());
         }

@@ -20,7 +20,6 @@ use super::guard::Guard;
 use crate::ops::refusal::Refusal;
 use crate::publish::{Outgoing, Portion, Publisher, RUN_KEYS_MAX, Slots};
 use crate::registry::{AnyCache, ChangeGuard, Invalidation, NamespaceRef, Record, Registry};
-use crate::reserved::OPEN_WRITE_REASON;
 use crate::trace::{self, Span};
 use crate::types::{PublishError, check_key, check_reason, check_tag};
 
@@ -210,17 +209,12 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the records at normal priority, each with whether other peers receive it.
-    pub(super) fn records(&self, is_held: bool) -> Result<Vec<(Outgoing, bool)>, PublishError> {
+    pub(super) fn records(&self) -> Result<Vec<(Outgoing, bool)>, PublishError> {
         self.check()?;
         let Self { target, selector, options, .. } = self;
         let (note, cascade, full_keys) = (options.note.clone(), options.cascade, options.full_keys);
         let mut options = Options { note, cascade, full_keys, ..Options::default() };
         options.set_priority(Priority::Normal);
-        // The caller can still add `cascade` to an invalidation that it holds.
-        if is_held && !cascade && !matches!(selector, Selector::Broad(..)) {
-            options.cascade = true;
-            options.note().reason = Some(OPEN_WRITE_REASON.into());
-        }
         let has_queue = target.publisher.takes_records();
         target.with_namespace(|namespace, cache| {
             let of_key = |key: &Text| {

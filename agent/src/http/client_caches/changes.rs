@@ -8,8 +8,6 @@ use weft::watch::{Applied, RecordKind};
 const RECORDS_MAX: usize = 1_024;
 /// An event is closed at this size. With one more key of 64 KiB, it stays below 1 MiB as JSON.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
-/// The reason of the cascade that a leaving peer publishes for the key of an open write.
-const OPEN_WRITE_REASON: &str = "the writer left during a write";
 
 /// The contents of the next event, in the order of the records. Nested caches rely on that order.
 #[derive(Default)]
@@ -49,15 +47,11 @@ impl Changes {
         self.records >= RECORDS_MAX || self.text_bytes >= TEXT_BYTES_MAX
     }
 
-    fn add_record(&mut self, Applied { namespace, kind, key, reason, .. }: Applied) {
+    fn add_record(&mut self, Applied { namespace, kind, key, .. }: Applied) {
         let (kind, is_key) = match (kind, key.as_deref()) {
             (RecordKind::Message, _) => return,
             // A replicated write without a key affects the whole namespace.
             (RecordKind::Key | RecordKind::Push, Some(_)) | (RecordKind::Value, Some([_, ..])) => {
-                ("key", true)
-            }
-            // No application asked for this cascade, so a restart need not empty the cache.
-            (RecordKind::Cascade, Some(_)) if reason.as_deref() == Some(OPEN_WRITE_REASON) => {
                 ("key", true)
             }
             (RecordKind::Tag, Some(_)) => ("tag", true),

@@ -242,17 +242,8 @@ fn intent_of_a_leaving_agent_clears_no_cache() {
     begin(&leaving, "writer", 1);
     leaving.leave();
     let record = watch.next();
-    assert_eq!(record["kind"], "cascade", "{record}");
-
-    // The streams of a leaving agent end at once, so another one gets the same record.
-    let server = Server::start();
-    let mut client = Client::caught_up(&server);
-    let reason = &record["reason"];
-    confirm(
-        &server,
-        json!({"namespace": "users", "keys": ["1"], "cascade": true, "reason": reason}),
-    );
-    assert_eq!(client.changes(1), ["users key 1"]);
+    // A cascade would clear the caches of other agents' clients.
+    assert_eq!(record["kind"], "key", "{record}");
 }
 
 #[test]
