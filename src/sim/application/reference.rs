@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::checker::Change;
 use super::costs::{Call, Query};
-use super::database::Failure;
+use super::database::{Failure, SLOW_ROWS};
 use super::plan::{Incident, Plan, Repeat};
 use super::schema::Row;
 
@@ -89,7 +89,12 @@ pub(super) fn compare(
             bound("queries", count, plain, 3 * plain);
         }
         Incident::Stall | Incident::Outage => bound("queries", count, plain, plain + plain / 10),
-        Incident::SlowQueries => bound("queries", count, plain, plain),
+        Incident::SlowQueries => {
+            // If a repeat overtakes a slow load, `fetch` and the other calls may each start one.
+            let reloads_twice = plan.caches[0].has_loader && plan.repeat == Repeat::Unset;
+            let overtaken = writes.iter().filter(|write| write.rows.start < SLOW_ROWS).count();
+            bound("queries", count, plain, plain + if reloads_twice { overtaken } else { 0 });
+        }
         Incident::Hang => bound("queries", count, plain, plain + 1),
         // Single failed writes are each invalidated eight times.
         Incident::LateCommits => {}

@@ -117,6 +117,12 @@ fn drill_of_changing_members_keeps_the_intents() {
     assert_drills_pass(&[Drill::FalseVerdict, Drill::Replacement]);
 }
 
+/// The writer is a seed, and so learns of the first joiner before that has adopted its stream.
+#[test]
+fn drill_of_a_replacement_renews_intents_after_the_join() {
+    assert_pass([100_395, 100_723].into_iter());
+}
+
 #[test]
 fn drill_of_an_unpublished_commit_ends_fresh() {
     assert_drills_pass(&[Drill::HungWrite, Drill::Bypass]);
