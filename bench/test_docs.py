@@ -56,7 +56,8 @@ class GeneratorTest(unittest.TestCase):
         trials = []
         for fault, *cells in rows:
             for system, text in zip(systems, cells, strict=True):
-                counts = (part.replace(",", "").split(" ", 1) for part in text.split(", "))
+                parts = re.sub(r" after (\d+) s", r", \1 fresh after seconds", text).split(", ")
+                counts = (part.replace(",", "").split(" ", 1) for part in parts)
                 fields = {name.replace(" ", "_"): int(count) for count, name in counts}
                 trials.append(json.dumps({"fault": fault, "system": system} | fields))
         assert readme.strip() == headlines.staleness("\n".join(trials))

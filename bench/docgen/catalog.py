@@ -64,7 +64,9 @@ CHURN = "churn"
 # In running order, ending with those whose results do not depend on the hardware.
 BENCHMARKS = {
     "staleness": Benchmark(
-        f"{LOCAL} staleness {JSON}", (REDIS,), builds=(f"{LOCAL} staleness --help > /dev/null",)
+        f"{LOCAL} staleness {JSON}",
+        (REDIS, "npm"),
+        builds=(f"{LOCAL} staleness --help > /dev/null",),
     ),
     # The transports share their rounds, because a machine drifts by more than they differ.
     "invalidation": Benchmark(

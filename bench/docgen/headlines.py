@@ -9,8 +9,10 @@ from .tables import at, json_lines, systems_in
 
 # The README's headings for some of the staleness benchmark's systems and faults.
 SYSTEMS = {
-    "Weft, defaults": "Weft",
-    "Weft with a source configured": "Weft following PostgreSQL",
+    "Weft in Rust": "Weft in Rust",
+    "Weft in Python": "In Python",
+    "Weft in Node.js": "In Node.js",
+    "Weft in Rust, with a source": "Weft following PostgreSQL",
     "moka with Redis Pub/Sub": "moka with Redis Pub/Sub",
 }
 FAULTS = {
@@ -66,10 +68,14 @@ def speed(invalidation: str, hosts: str) -> str:
 
 def staleness(output: str) -> str:
     trials = {(it["fault"], it["system"]): it for it in json_lines(output)}
-    rows = [
-        [label, *("Stale" if trials[fault, it]["stale"] else "**Fresh**" for it in SYSTEMS)]
-        for fault, label in FAULTS.items()
-    ]
+
+    def verdict(fault: str, system: str) -> str:
+        if trials[fault, system]["stale"]:
+            return "Stale"
+        seconds = trials[fault, system].get("fresh_after_seconds")
+        return f"**Fresh** in {seconds} s" if seconds else "**Fresh**"
+
+    rows = [[label, *(verdict(fault, it) for it in SYSTEMS)] for fault, label in FAULTS.items()]
     queries = (sum(trials[fault, it]["queries"] for fault in FAULTS) for it in SYSTEMS)
     failed = (trials["Database outage", it]["failed_reads"] for it in SYSTEMS)
     rows.append(["*Cost:* database queries after these faults", *map(cell, queries)])

@@ -211,7 +211,10 @@ def printed_markdown(output: str) -> str:
 def staleness(output: str) -> str:
     faults: dict[str, dict[str, str]] = {}
     for trial in json_lines(output):
-        text = f"{trial['stale']} stale, {trial['queries']:,} queries"
+        text = f"{trial['stale']} stale"
+        if seconds := trial.get("fresh_after_seconds"):
+            text += f" after {seconds} s"
+        text += f", {trial['queries']:,} queries"
         if "failed_reads" in trial:
             text += f", {trial['failed_reads']:,} failed reads"
         faults.setdefault(trial["fault"], {})[trial["system"]] = text
