@@ -119,7 +119,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let results = summary::block_on(async {
         let (mesh, others) = local_mesh::start(OTHER_PEERS).await?;
         let capacity = options.keys as usize * CAPACITY_PER_KEY;
-        let cache = mesh.cache_builder(NAMESPACE).capacity(capacity).build()?;
+        // The values in Redis do not expire either.
+        let builder = mesh.cache_builder(NAMESPACE).time_to_live(Duration::MAX);
+        let cache = builder.capacity(capacity).build()?;
         // Blocking is harmless here, because each peer runs on its own thread.
         let results = measure(options, &cache);
         for mesh in others.into_iter().chain([mesh]) {

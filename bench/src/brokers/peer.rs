@@ -164,8 +164,10 @@ struct Application {
 impl Application {
     fn start(mesh: &Mesh, workload: Workload) -> anyhow::Result<Self> {
         let keys: Arc<[Key]> = keys::generate(KEY_SEED, workload.keys * workload.publishers).into();
+        // In a long outage, expiry would hide a lost invalidation.
+        let builder = mesh.cache_builder(NAMESPACE).time_to_live(Duration::MAX);
         // Without headroom, unevenly filled shards would evict some keys.
-        let cache = mesh.cache_builder(NAMESPACE).capacity(keys.len() * 2).build()?;
+        let cache = builder.capacity(keys.len() * 2).build()?;
         let watch = mesh.watch_batches();
         for key in keys.iter() {
             ensure!(cache.reserve(key).fill(()), "the cache rejected a fill during setup");

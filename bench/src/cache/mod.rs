@@ -69,7 +69,7 @@ const ACCESSES_QUICK: usize = 60_000;
 ///   bytes_per_entry   {contender: bytes}
 ///   own_costs         "cache_us": creating a cache; "tag_us", "prefix_us": an invalidation that
 ///                     matches no entry; "million_us": invalidating a million entries by tag, by
-///                     prefix and by pattern; "write_p99_us": a write in a mesh;
+///                     prefix and by pattern; "write_p99_us": a write without an intent;
 ///                     "growth_pause_us": the longest insertion into a growing table
 ///   hit_ratio         {"TRACE@SIZE%": {contender: hits per access, "optimum": best possible}}
 ///   hit_ratio_mean    mean hit ratio for each size

@@ -112,7 +112,7 @@ pub(crate) fn check(results: &Results) -> Vec<Target> {
                 weft.million_us[0],
             ),
             Target::at_most(
-                "own_costs: us to write in a mesh, p99",
+                "own_costs: us to write without an intent, p99",
                 CALL_US_MAX,
                 weft.write_p99_us,
             ),

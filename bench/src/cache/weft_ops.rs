@@ -3,7 +3,7 @@
 //!
 //! Results are microseconds per call, as medians over rounds.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde::Serialize;
@@ -41,7 +41,7 @@ pub(crate) struct WeftOpCosts {
     /// One local invalidation that matches a million entries, by tag, prefix and pattern. It wakes
     /// the sweeper thread, which may preempt the caller for milliseconds on a busy machine.
     pub(crate) million_us: [f64; 3],
-    /// The p99 of `begin_write` and `insert` together, on a peer of an encrypted mesh of two.
+    /// The p99 of `begin_write` and `insert` together, without an intent, in an encrypted mesh of two.
     pub(crate) write_p99_us: f64,
     /// The longest insertion while a cache grows to ten million entries, measured once.
     pub(crate) growth_pause_us: f64,
@@ -115,7 +115,8 @@ fn time_cache_creation(mesh: &Mesh, round: usize, count: usize) -> anyhow::Resul
 /// Fills a cache with `entries` entries. Returns the longest insertion, in microseconds.
 fn time_growth(mesh: &Mesh, entries: usize) -> anyhow::Result<f64> {
     // With this capacity the table doubles just before the end, which is the worst case.
-    let cache = mesh.cache_builder("growing").capacity(10 * entries).build()?;
+    let builder = mesh.cache_builder("growing").time_to_live(Duration::MAX);
+    let cache = builder.capacity(10 * entries).build()?;
     let insert = |number| {
         let start = Instant::now();
         cache.reserve(usize::to_le_bytes(number)).fill(number);
@@ -129,7 +130,9 @@ fn time_growth(mesh: &Mesh, entries: usize) -> anyhow::Result<f64> {
 /// Writes to a cache in a new mesh. Returns the p99 of the caller's time, in microseconds.
 async fn time_writes() -> anyhow::Result<f64> {
     let (mesh, others) = local_mesh::start(1).await?;
-    let (cache, mut latency_ns) = (mesh.cache("written")?, stats::histogram());
+    // With an intent, this would time a round trip instead of the caller's own work.
+    let cache = mesh.cache_builder("written").write_intents(false).build()?;
+    let mut latency_ns = stats::histogram();
     for number in 0..WRITES {
         let start = Instant::now();
         cache.begin_write(key(number)).await?.insert(number);

@@ -166,7 +166,9 @@ async fn trial(victim: Victim, after: Duration) -> anyhow::Result<(Duration, boo
         hubs = Vec::new();
     }
     sleep(SETTLE_TIME).await;
-    let (from, to) = (eu.peers[0].cache("users")?, us.peers[0].cache("users")?);
+    let from = eu.peers[0].cache("users")?;
+    // The repeat of a link's first flush would count as the failover's.
+    let to = us.peers[0].cache_builder("users").repeat_after(Duration::ZERO).build()?;
     delivery_time(&from, &to, 0).await?;
     ensure!(
         to.reserve("kept").fill(()),

@@ -56,7 +56,9 @@ pub(super) async fn measure(
 ) -> anyhow::Result<Costs> {
     let values: Arc<[Vec<u8>]> = values::generate(entries, bytes).into();
     let group = Replicas::start(Mode::Single).await?;
-    let users = Arc::new(group.mesh.cache::<Arc<[u8]>>("users")?);
+    // A baseline for replicated values, which neither expire nor have repeats.
+    let builder = group.mesh.cache_builder::<Arc<[u8]>>("users").time_to_live(Duration::MAX);
+    let users = Arc::new(builder.repeat_after(Duration::ZERO).build()?);
     let invalidations_per_second = group.invalidate(&users, entries).await?;
     group.write(Mode::Batched, &values).await?;
     // Measure before dropping any replica, because its memory could be reused or released during

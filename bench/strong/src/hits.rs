@@ -33,7 +33,9 @@ pub(crate) async fn measure(group: &Group<Weft>, rounds: u32, is_quick: bool) ->
         .await?;
     mesh.ready().await;
     let leased = mesh.strong::<u64>("leased", Raw).leased_reads(4 * KEYS as usize).build()?;
-    let cache = mesh.cache_builder::<u64>("cached").max_staleness(MAX_STALENESS).build()?;
+    // The leased values have no time to live either.
+    let builder = mesh.cache_builder::<u64>("cached").time_to_live(Duration::MAX);
+    let cache = builder.max_staleness(MAX_STALENESS).build()?;
     let keys: Vec<(String, u64)> = (0..KEYS).map(|n| (format!("key-{n:08}"), n)).collect();
     for (key, value) in &keys {
         leased.put(key, value).await?;

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use anyhow::Context;
 use tokio::runtime::{Builder, Runtime};
@@ -48,7 +49,7 @@ pub(super) fn in_one_mesh<K: Key, V: Value>() -> anyhow::Result<SharedFactory<K,
     }))
 }
 
-/// Builds a cache in a standalone mesh.
+/// Builds a cache without expiry in a standalone mesh.
 pub(super) fn weft<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
     build(capacity, |builder| builder)
 }
@@ -96,8 +97,9 @@ fn build_in<K: Key, V: Value>(
     static NEXT: AtomicU64 = AtomicU64::new(0);
     // Relaxed: the counter only needs to return distinct values.
     let namespace = format!("bench{}", NEXT.fetch_add(1, Ordering::Relaxed));
-    let cache =
-        configure(host.mesh.cache_builder(&namespace).capacity(capacity.entries)).build()?;
+    // As in the other caches, entries expire only if the scenario asks for that.
+    let builder = host.mesh.cache_builder(&namespace).time_to_live(Duration::MAX);
+    let cache = configure(builder.capacity(capacity.entries)).build()?;
     Ok(Box::new(WeftCache { cache, _host: host }))
 }
 

@@ -148,7 +148,7 @@ impl Results {
             for (selector, us) in ["tag", "prefix", "pattern"].iter().zip(million_us) {
                 writeln!(text, "  {us:>8.2}   invalidate a million entries by one {selector}").ok();
             }
-            writeln!(text, "  {write_p99_us:>8.2}   write in a mesh, p99").ok();
+            writeln!(text, "  {write_p99_us:>8.2}   write without an intent, p99").ok();
             writeln!(
                 text,
                 "  {:>8.0}   longest insertion into a growing table",

@@ -126,7 +126,7 @@ fn targets_are_checked_against_the_right_rows() {
     let passes = |label: &str| good.iter().find(|(text, _)| text.contains(label)).expect(label).1;
     assert!(passes("hit ratio, weft - moka") && passes("resident entries / capacity"));
     assert!(passes("create a cache") && !passes("invalidate a tag"));
-    assert!(passes("a million entries by tag") && !passes("write in a mesh"));
+    assert!(passes("a million entries by tag") && !passes("without an intent"));
     assert!(!passes("default_memory"));
     assert!(!passes("bytes per entry beyond") && !passes("mean of traces: weft - moka"));
     assert!(
