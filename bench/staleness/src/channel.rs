@@ -24,15 +24,18 @@ use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-/// Sends requests. The calls in progress bound its queue.
+/// Exceeds the 1,200 reads that one instance gets during a stall. A further request fails.
+const LINES_MAX: usize = 4_096;
+
+/// Sends requests.
 #[derive(Clone)]
 pub(crate) struct Channel {
-    lines: mpsc::UnboundedSender<String>,
+    lines: mpsc::Sender<String>,
     calls: Arc<Mutex<Calls>>,
 }
 
 /// The lines that [`Channel::serve`] has yet to send.
-pub(crate) struct Outbox(mpsc::UnboundedReceiver<String>);
+pub(crate) struct Outbox(mpsc::Receiver<String>);
 
 #[derive(Default)]
 struct Calls {
@@ -42,7 +45,7 @@ struct Calls {
 
 impl Channel {
     pub(crate) fn new() -> (Self, Outbox) {
-        let (lines, outbox) = mpsc::unbounded_channel();
+        let (lines, outbox) = mpsc::channel(LINES_MAX);
         (Self { lines, calls: Arc::default() }, Outbox(outbox))
     }
 
@@ -56,10 +59,10 @@ impl Channel {
         let mut calls = self.calls();
         calls.last_id += 1;
         let id = calls.last_id;
-        if self.lines.send(format!("{id} {verb} {argument}\n")).is_ok() {
+        if self.lines.try_send(format!("{id} {verb} {argument}\n")).is_ok() {
             calls.waiting.insert(id, sender);
         }
-        async { result.await.context("the process has exited")? }
+        async { result.await.context("the process has exited, or does not read")? }
     }
 
     /// Exchanges lines until the socket closes. Passes each request's verb and argument to `handle`.
@@ -72,7 +75,7 @@ impl Channel {
         let (input, mut output) = socket.split();
         let send = async {
             let mut batch = Vec::new();
-            while outbox.recv_many(&mut batch, usize::MAX).await > 0 {
+            while outbox.recv_many(&mut batch, LINES_MAX).await > 0 {
                 output.write_all(std::mem::take(&mut batch).concat().as_bytes()).await?;
             }
             Ok(())
@@ -117,7 +120,7 @@ impl Channel {
             Ok(result) => format!("{id} ok {result}\n"),
             Err(error) => format!("{id} error {}\n", error.to_string().replace('\n', " ")),
         };
-        self.lines.send(line).ok();
+        self.lines.send(line).await.ok();
     }
 
     fn calls(&self) -> MutexGuard<'_, Calls> {
