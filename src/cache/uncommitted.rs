@@ -52,7 +52,8 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         let mut buffer = None;
         let stated = options.filter(|options| options.states_tags());
         let tags = stated.map_or(kept, |it| it.meta(&mut buffer, &self.publisher, |_| None).tags);
-        self.guards.end_load(hash, key, tags, privacy)
+        let is_known = options.is_some() || !kept.is_empty();
+        self.guards.end_load(hash, key, is_known.then_some(tags), privacy)
     }
 
     /// Removes what was loaded during a write that has been cancelled.

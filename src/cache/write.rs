@@ -350,8 +350,8 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
 
     /// Also invalidates the entries that depend on this key, on all peers, when the write ends.
     ///
-    /// See [`Invalidate::cascade`](crate::Invalidate::cascade). This extends the write's intent, but
-    /// only [`announce`](Self::announce) waits until a peer has that.
+    /// See [`Invalidate::cascade`](crate::Invalidate::cascade). Call this before the commit, because
+    /// it extends the write's intent. Only [`announce`](Self::announce) waits until a peer has that.
     pub fn cascade(mut self) -> Self {
         if !std::mem::replace(&mut self.0.keys.cascade, true) {
             let records = vec![self.0.record()];

@@ -19,6 +19,9 @@ use crate::runtime::current_task;
 /// The loaded keys that one guard remembers, in about 2 MiB. It lets no further ones be stored.
 const LOADED_KEYS_MAX: usize = 1 << 16;
 
+/// The tags of a loaded value, or `None` if its load could not name any.
+type Tags<'a> = Option<&'a [u32]>;
+
 /// The entries that a guard will invalidate.
 #[derive(Default)]
 pub(crate) struct Guarded {
@@ -88,10 +91,14 @@ impl Guard {
         privacy
     }
 
-    fn end_load(&mut self, hash: KeyHash, key: &[u8], tags: &[u32], privacy: Privacy) -> bool {
-        let is_tagged = tags.iter().any(|tag| self.guarded.tags.contains(tag));
+    fn end_load(&mut self, hash: KeyHash, key: &[u8], tags: Tags<'_>, privacy: Privacy) -> bool {
+        let is_own = self.task == Some(current_task());
+        let is_tagged = match tags {
+            Some(tags) => tags.iter().any(|tag| self.guarded.tags.contains(tag)),
+            // The transaction may have changed any value whose tags are unknown.
+            None => is_own && !self.guarded.tags.is_empty(),
+        };
         if is_tagged && privacy == Privacy::IfTagged {
-            let is_own = self.task == Some(current_task());
             self.private_loads = self.private_loads.saturating_add(u32::from(!is_own));
             return true;
         }
@@ -128,7 +135,7 @@ impl Guards {
         &self,
         hash: KeyHash,
         key: &[u8],
-        tags: &[u32],
+        tags: Tags<'_>,
         privacy: Privacy,
     ) -> bool {
         let mut is_private = false;

@@ -263,6 +263,7 @@ impl Sim {
 
     /// Like [`cache_builder`](Self::cache_builder), without the defaults that would hide a lost record
     /// from the checkers of the protocol.
+    #[cfg(feature = "planted")]
     pub(super) fn unprotected_cache<V>(&self, peer: PeerAt, name: &str) -> CacheBuilder<V>
     where
         V: Clone + Send + Sync + 'static,

@@ -93,6 +93,33 @@ impl AppliedBatch {
     pub(super) const fn last_seq(&self) -> u64 {
         self.first_seq + self.hashes.len() as u64 - 1
     }
+
+    /// Returns `true` if some records have no run, because they open or resolve intents.
+    pub(super) fn has_intents(&self) -> bool {
+        self.runs.iter().map(|run| run.records.len()).sum::<usize>() < self.hashes.len()
+    }
+
+    /// Returns a batch for each stretch of other records.
+    pub(super) fn without_intents(&self) -> impl Iterator<Item = Self> {
+        self.runs.chunk_by(|run, next| run.records.end == next.records.start).map(|runs| {
+            let start = runs[0].records.start;
+            let records = start..runs[runs.len() - 1].records.end;
+            let shifted = |run: &AppliedRun| AppliedRun {
+                records: run.records.start - start..run.records.end - start,
+                ..run.clone()
+            };
+            Self {
+                origin_name: Arc::clone(&self.origin_name),
+                // The cast widens.
+                first_seq: self.first_seq + start as u64,
+                runs: runs.iter().map(shifted).collect(),
+                hashes: self.hashes[records.clone()].to_vec(),
+                keys: self.keys.as_ref().map(|keys| keys[records].to_vec()),
+                local_region: self.local_region.clone(),
+                ..*self
+            }
+        })
+    }
 }
 
 /// A flush of this peer's caches, caused by records that the peer could not obtain.

@@ -201,18 +201,22 @@ fn try_receive(
 /// An unfiltered subscription to batches of records, for following high record rates cheaply.
 ///
 /// Created by [`Mesh::watch_batches`](crate::Mesh::watch_batches). Batches arrive in the order in
-/// which they were applied, which can differ from sequence order. A reader that falls more than
+/// which they were applied, which can differ from sequence order, and skip the sequence numbers of
+/// [intents](crate::Write#intents). A reader that falls more than
 /// [`watch_capacity`](crate::MeshBuilder::watch_capacity) batches behind misses some and receives
 /// [`WatchBatch::Lagged`]. Use [`Watch`] for ordering, filtering and resumption.
 pub struct BatchWatch {
     /// `None` once the peer has left the mesh.
     batches: Option<Subscription>,
+    /// The rest of one batch that had intents between its other records.
+    parts: VecDeque<WatchBatch>,
     _membership: Option<Arc<dyn Send + Sync>>,
 }
 
 impl BatchWatch {
     pub(crate) fn new(channel: Option<Arc<Channel>>) -> Self {
-        Self { batches: channel.and_then(Subscription::subscribe), _membership: None }
+        let batches = channel.and_then(Subscription::subscribe);
+        Self { batches, parts: VecDeque::new(), _membership: None }
     }
 
     /// Makes this subscription keep the peer in the mesh.
@@ -230,14 +234,18 @@ impl BatchWatch {
     ///
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<WatchBatch> {
-        let mut batch = self.batches.as_mut()?.next().await;
-        while batch.as_ref().is_some_and(is_prompt) {
-            batch = self.batches.as_mut()?.next().await;
+        while self.parts.is_empty() {
+            match self.batches.as_mut()?.next().await {
+                None => self.batches = None,
+                Some(batch) if is_prompt(&batch) => {}
+                Some(WatchBatch::Applied(batch)) if batch.has_intents() => {
+                    self.parts
+                        .extend(batch.without_intents().map(Arc::new).map(WatchBatch::Applied));
+                }
+                batch => return batch,
+            }
         }
-        if batch.is_none() {
-            self.batches = None;
-        }
-        batch
+        self.parts.pop_front()
     }
 }
 

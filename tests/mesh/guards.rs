@@ -96,6 +96,18 @@ async fn load_in_flight_at_a_rollback_is_not_stored() {
 }
 
 #[tokio::test]
+async fn plain_load_in_the_task_of_a_tag_guard_is_not_stored() {
+    use Loading::{GetOrLoad, GetOrLoadStale, ReadThrough, Reservation};
+    for plain in [ReadThrough, GetOrLoad, GetOrLoadStale, Reservation] {
+        let users = users().await;
+        let guard = users.invalidate_tag("staff").begin().await;
+        assert_eq!(plain.load(&users, "ann", ready(UNCOMMITTED)).await, Ok(UNCOMMITTED));
+        assert_eq!(users.get("ann"), None, "{plain:?}");
+        drop(guard.cancel_on_drop());
+    }
+}
+
+#[tokio::test]
 async fn tag_guard_costs_other_keys_nothing() {
     let users = users().await;
     let guard = users.invalidate_tag("guests").begin().await;

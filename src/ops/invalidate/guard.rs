@@ -1,24 +1,9 @@
 //! An invalidation that the application holds during its commit.
 
-use std::sync::Arc;
-
-use super::request::{Request, Target};
+use super::request::{Guard, Request, Target};
 use crate::mailbox::Intent;
 use crate::publish::Outgoing;
-use crate::registry::{AnyCache, Held, Record};
-
-/// The state of an invalidation that guards a commit: until it succeeds or is cancelled.
-pub(super) struct Guard {
-    /// Has the peer publish the invalidation if it leaves.
-    held: Held,
-    pub(super) intent: Option<Intent>,
-    /// This process's cache, and the ID under which it tracks the loads that overlap the guard.
-    loads: Option<(Arc<dyn AnyCache>, u64)>,
-    had_cache: bool,
-    task: Option<u32>,
-    /// `false` until the application has the guard, and so can change the source.
-    is_committing: bool,
-}
+use crate::registry::Record;
 
 impl Request<'_> {
     /// Makes the request guard a commit. If it is invalid, finishing or dropping it reports that.

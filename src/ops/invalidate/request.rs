@@ -16,10 +16,10 @@ use weft_proto::limits::TARGETS_MAX;
 use weft_proto::wire::note::{Note, Priority, Targets};
 use weft_proto::wire::record::RecordKind;
 
-use super::guard::Guard;
+use crate::mailbox::Intent;
 use crate::ops::refusal::Refusal;
 use crate::publish::{Outgoing, Portion, Publisher, RUN_KEYS_MAX, Slots};
-use crate::registry::{AnyCache, ChangeGuard, Invalidation, NamespaceRef, Record, Registry};
+use crate::registry::{AnyCache, ChangeGuard, Held, Invalidation, NamespaceRef, Record, Registry};
 use crate::trace::{self, Span};
 use crate::types::{PublishError, check_key, check_reason, check_tag};
 
@@ -42,6 +42,19 @@ pub(super) struct Request<'a> {
     pub(super) refusal: Option<Refusal>,
     /// The publish span, from the first attempt on.
     pub(super) span: Option<Span>,
+}
+
+/// The state of an invalidation that guards a commit: until it succeeds or is cancelled.
+pub(super) struct Guard {
+    /// Has the peer publish the invalidation if it leaves.
+    pub(super) held: Held,
+    pub(super) intent: Option<Intent>,
+    /// This process's cache, and the ID under which it tracks the loads that overlap the guard.
+    pub(super) loads: Option<(Arc<dyn AnyCache>, u64)>,
+    pub(super) had_cache: bool,
+    pub(super) task: Option<u32>,
+    /// `false` until the application has the guard, and so can change the source.
+    pub(super) is_committing: bool,
 }
 
 /// The namespace to invalidate, and the mesh it belongs to.

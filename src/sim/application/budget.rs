@@ -9,8 +9,7 @@ use super::checker::Change;
 use super::costs::Query;
 use super::database::Failure;
 use super::plan::{Drill, FIRST_EXPIRY, Plan};
-use super::schema::Row;
-use super::writes::Way;
+use super::schema::{Row, Way};
 
 /// The documented limit on the records for one intent, after a verdict or during a deployment.
 pub(super) const RECORDS_PER_INTENT: usize = 24;

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use super::database::Failure;
 use super::plan::{MS, Plan, Repeat, SECOND, SLOW_QUERY};
-use super::schema::{Kind, Row, UNCOMMITTED, Value, team};
-use super::writes::Way;
+use super::schema::{Kind, Row, UNCOMMITTED, Value, Way, team};
 use crate::sim::links::nanos;
 
 /// The documented seconds after which a write with an unknown outcome is published again.

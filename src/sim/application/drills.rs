@@ -3,8 +3,6 @@
 //! The [checker](super::checker) bounds the staleness, and a [`Budget`] the queries.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,15 +10,14 @@ use super::budget::{Budget, RECORDS_PER_INTENT};
 use super::context::Context;
 use super::database::Condition;
 use super::fleet::Fleet;
-use super::plan::{Drill, MS, Moment, PEERS_MAX, SECOND};
-use super::schema::{Kind, Row};
+use super::plan::{Drill, MS, Moment, SECOND};
+use super::schema::{Row, Way};
 use super::service::{Role, Service};
-use super::writes::{Breakpoint, Transaction, Way};
+use super::steady_reads::spawn_read;
+use super::writes::{Breakpoint, Transaction};
 use crate::sim::options::{Note, PeerAt};
 use crate::sim::wake_flag::lock;
 
-/// Four teams, of which the last is never changed.
-const ROWS: Range<Row> = 0..8;
 /// The first rows of the other teams.
 const CHANGED_ROWS: [Row; 3] = [0, 2, 4];
 /// Longer than a write takes until its repeat, on a slow clock.
@@ -313,32 +310,4 @@ impl Stage<'_> {
             lock(&self.context.costs).findings.entry("records").or_insert(text);
         }
     }
-}
-
-/// Warms the cache up as soon as the peer is ready, and then keeps reading all rows.
-pub(super) async fn read_steadily(service: Arc<Service>) {
-    let (context, plan) = (&service.context, &service.context.plan);
-    // In a large mesh, most peers only hold intents.
-    let is_idle = (PEERS_MAX..plan.peers).contains(&service.id);
-    if is_idle || !service.mesh.ready().await {
-        return;
-    }
-    lock(&context.checker).callers[service.id].ready = Some(context.now());
-    ROWS.for_each(|row| service.warm_up(row));
-    let interval = if plan.drill == Some(Drill::Bypass) { 2 * SECOND } else { 350 * MS };
-    while service.is_serving.load(Relaxed) {
-        ROWS.for_each(|row| spawn_read(&service, row));
-        service.sleep(interval).await;
-    }
-}
-
-fn spawn_read(service: &Arc<Service>, row: Row) {
-    let reader = Arc::clone(service);
-    service.mesh.runtime().spawn(async move {
-        if reader.read(Kind::User, row).await.is_none() {
-            let text =
-                format!("at {:?}, service {} read row {row}", reader.context.now(), reader.id);
-            lock(&reader.context.costs).findings.entry("failed reads").or_insert(text);
-        }
-    });
 }

@@ -10,11 +10,11 @@ use weft_proto::key::Key;
 
 use super::checker::Read;
 use super::context::Context;
-use super::drills::read_steadily;
 use super::plan::{MS, PEERS_MAX, Plan, SECOND};
 use super::requests::{RECENT_ROWS, await_acks, rows_end, serve};
 use super::schema::{CACHES, Row};
 use super::service::{NAME_PREFIX, Role, Service};
+use super::steady_reads::read_steadily;
 use crate::mesh::Mesh;
 use crate::region::{Gateway, Stage};
 use crate::sim::options::{PeerAt, StartOptions};

@@ -12,9 +12,9 @@ use super::database::{Condition, SLOW_ROWS};
 use super::fleet::Fleet;
 use super::plan::{Incident, MS, SECOND};
 use super::reference::{Request, compare};
-use super::schema::{Kind, Row};
+use super::schema::{Kind, Row, Way};
 use super::service::Service;
-use super::writes::{Transaction, Way};
+use super::writes::Transaction;
 use crate::sim::wake_flag::lock;
 
 /// Longer than a failed write is invalidated again, even after an overflow and on a slow clock.

@@ -19,6 +19,7 @@ mod reference;
 mod requests;
 mod schema;
 mod service;
+mod steady_reads;
 #[cfg(test)]
 mod tests;
 mod writes;

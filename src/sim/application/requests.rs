@@ -10,9 +10,9 @@ use std::time::Duration;
 use super::checker::Receipt;
 use super::context::Cookie;
 use super::plan::{MS, SECOND};
-use super::schema::{CACHES, Kind, Row, team_name};
+use super::schema::{CACHES, Kind, Row, Way, team_name};
 use super::service::{NAME_PREFIX, Role, Service};
-use super::writes::{Transaction, Way};
+use super::writes::Transaction;
 use crate::sim::links::nanos;
 use crate::sim::wake_flag::lock;
 

@@ -57,3 +57,23 @@ pub(super) const fn team(row: Row) -> Range<Row> {
 pub(super) fn team_name(row: Row) -> String {
     format!("team-{}", team(row).start)
 }
+
+/// The calls with which a service invalidates the entries of a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Way {
+    WriteThrough,
+    Write,
+    WriteCascade,
+    Group,
+    // These invalidate after the commit.
+    Keys,
+    Cascade,
+    Prefix,
+    Tag,
+    Revoke,
+    // These are mistakes of the application.
+    /// Invalidates the keys only before the commit.
+    Early,
+    /// Invalidates nothing.
+    Bypass,
+}

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use weft_test_support::seeds::long_sweep;
 
 use super::plan::{Drill, Incident, MS, Moment, Operation, PEERS_MAX, Repeat, SECOND};
-use super::schema::Kind;
-use super::writes::{Transaction, Way};
+use super::schema::{Kind, Way};
+use super::writes::Transaction;
 use super::*;
 use crate::sim::wake_flag::lock;
 

@@ -6,31 +6,12 @@ use std::time::Duration;
 
 use super::database::Failure;
 use super::plan::{MS, Plan, Repeat, SECOND};
-use super::schema::{CACHES, Kind, Row, Value, team, team_name};
+use super::schema::{CACHES, Kind, Row, Value, Way, team, team_name};
 use super::service::{Connection, Role, Service};
 use crate::cache::{GroupWrite, Write, WriteError, Written};
 use crate::ops::Invalidate;
 use crate::sim::links::nanos;
 use crate::sim::wake_flag::lock;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
-    WriteThrough,
-    Write,
-    WriteCascade,
-    Group,
-    // These invalidate after the commit.
-    Keys,
-    Cascade,
-    Prefix,
-    Tag,
-    Revoke,
-    // These are mistakes of the application.
-    /// Invalidates the keys only before the commit.
-    Early,
-    /// Invalidates nothing.
-    Bypass,
-}
 
 impl Way {
     /// Returns the ways of a service that concern all entries of a row.

@@ -8,7 +8,7 @@ use super::waits::{SECOND, fleet};
 use crate::cache::{AnnounceError, Written};
 use crate::invalidation::AckError;
 use crate::sim::{PeerAt, Sim};
-use crate::watch::{WatchEvent, WatchFilter};
+use crate::watch::{WatchBatch, WatchEvent, WatchFilter};
 use crate::{Cache, EntryOptions, Mesh};
 
 const WRITER: PeerAt = PeerAt(0);
@@ -18,7 +18,7 @@ const ALL_ROUNDS: Duration = Duration::from_secs(55);
 /// Returns caches that have the keys `ann` and `bob`, of which only the first has a tag.
 fn warm<const N: usize>() -> (Sim, [Mesh; N], [Cache<u8>; N]) {
     let (sim, meshes) = fleet::<N>();
-    let caches = meshes.each_ref().map(|mesh| mesh.cache("users").unwrap());
+    let caches = meshes.each_ref().map(|mesh| mesh.cache("users").expect("a valid cache"));
     caches.iter().for_each(fill);
     (sim, meshes, caches)
 }
@@ -67,6 +67,7 @@ fn survivors_invalidate_only_the_open_writes_of_a_killed_writer() {
 fn watchers_see_a_commit_once_and_a_cancelled_write_not_at_all() {
     let (mut sim, meshes, [writer, reader]) = warm::<2>();
     let mut watch = sim.block_on(meshes[1].watch(WatchFilter::all()));
+    let mut batches = meshes[1].watch_batches();
     sim.block_on(writer.begin_write("bob")).unwrap().cancel();
     drop(sim.block_on(writer.invalidate_all().begin()).cancel_on_drop());
     sim.block_on(writer.begin_write("ann")).unwrap().invalidate();
@@ -75,6 +76,9 @@ fn watchers_see_a_commit_once_and_a_cancelled_write_not_at_all() {
     assert_eq!(writer.get("bob"), Some(1));
     assert!(matches!(sim.block_on(watch.next()), Some(WatchEvent::Applied(_))));
     assert!(watch.next().now_or_never().is_none());
+    let Some(WatchBatch::Applied(batch)) = sim.block_on(batches.next()) else { panic!("a batch") };
+    assert_eq!(batch.hashes, [reader.shared.hash(b"ann").0]);
+    assert!(batches.next().now_or_never().is_none());
 }
 
 #[test]
