@@ -200,18 +200,20 @@ impl<V: Send + Sync + 'static> Store<V> {
         });
     }
 
-    /// Like [`remove`](Self::remove), unless the hash has a valid value from a write or a push.
+    /// Like [`remove`](Self::remove), but keeps a valid value from a write or a push.
     pub fn remove_unless_written(&self, hash: KeyHash) {
         if !self.is_here() {
             return self.remove(hash);
         }
+        let seq = self.fence.advance();
         self.with_shard_of(hash, |shard, context| {
+            // A refresh in flight could otherwise replace that value with an older one.
+            self.fence.stamp(hash, seq);
             let mut is_written = false;
             shard.for_each(context, hash.0, |node| {
                 is_written |= fence::is_written(node.fence_seq()) && !self.is_dead(node);
             });
             if !is_written {
-                self.fence.stamp(hash, self.fence.advance());
                 shard.remove(context, hash.0);
             }
         });

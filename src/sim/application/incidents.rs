@@ -156,6 +156,8 @@ impl Stage<'_> {
             // `fetch` and the other calls have each started a load, and the later one must end.
             self.fleet.run_for(latency);
         }
+        // No read falls between the repeats of two writes, which the plain cache makes together.
+        let step = 1_300 * MS;
         // Fast loads of other rows must not make the cache forget the slow ones.
         for _ in 0..2 {
             (0..2 * SLOW_ROWS).for_each(|row| self.write(0, row));

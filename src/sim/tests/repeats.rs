@@ -90,7 +90,9 @@ fn default_repeat_removes_reloaded_values_and_spares_all_others() {
     // The written value is evicted while the replica still has the old one.
     writer.shared.store.remove(writer.shared.hash(b"lost"));
     assert!(writer.reserve("lost").fill(1) && reader.reserve("kept").fill(1));
+    let refresh = writer.reserve("kept");
     sim.run_for(DEFAULT_DUE);
+    assert!(!refresh.fill(1));
     assert_eq!(writer.get_many(["kept", "lost"]), [Some(2), None]);
     assert_eq!(reader.get_many(["kept", "warm"]), [None, Some(1)]);
 }
