@@ -110,12 +110,12 @@ impl Store {
     }
 
     /// Switches to the table in `peer`. Each previous one is empty, and its shell is leaked.
-    fn attach(&self, peer: &Handle) -> PyResult<()> {
+    fn attach(&self, peer: &Handle, is_test: bool) -> PyResult<()> {
         // Another thread may have closed `peer`, and attached its successor.
         if self.table.get().is_some() && !peer.mesh().is_running() {
             return Ok(());
         }
-        let table = without_signals(|| self.build(peer.mesh())).map_err(|error| {
+        let table = without_signals(|| self.build(peer.mesh(), is_test)).map_err(|error| {
             PyValueError::new_err(format!("cannot create the cache {:?}: {error}", self.name))
         })?;
         self.table.set(Some(Box::leak(Box::new(table))));
@@ -303,8 +303,10 @@ impl Store {
         Ok(table.with(key, |entry| entry.value().read(py, owner)).flatten())
     }
 
-    fn build(&self, mesh: &Mesh) -> Result<weft::Cache<Value>, weft::CacheError> {
+    fn build(&self, mesh: &Mesh, is_test: bool) -> Result<weft::Cache<Value>, weft::CacheError> {
         let Options { capacity, ttl, max_staleness, repeat_after, grace } = self.options;
+        // The repeat of one test's invalidation would remove the values of a later one.
+        let repeat_after = repeat_after.or_else(|| is_test.then_some(0.0));
         let ttl = ttl.map_or(Duration::MAX, seconds);
         let builder = mesh.cache_builder(&self.name).capacity(capacity).time_to_live(ttl);
         let builder =

@@ -71,6 +71,27 @@ def test_fixture_does_not_reach_an_external_server(tmp_path, cluster):
     run(PYTEST, cwd=tmp_path, env=os.environ | {"WEFT_CLUSTER": cluster})
 
 
+REPEATS = """
+import time
+from conftest import users, weft
+
+def test_value_outlives_the_repeat(weft_clear):
+    assert weft.ready(60)
+    repeating = weft.Cache("repeating", repeat_after=5.5)
+    for cache in (users, repeating):
+        cache.invalidate("key")
+        assert cache.get_or_load("key", lambda: 1) == 1
+    while repeating.get("key"):
+        time.sleep(0.05)
+    assert users.get("key") == 1
+"""
+
+
+def test_fixture_repeats_invalidations_only_on_request(tmp_path):
+    write_suite(tmp_path, REPEATS)
+    run(PYTEST, cwd=tmp_path)
+
+
 def test_fixture_in_the_configuration_isolates_imports_too(tmp_path):
     write_suite(tmp_path, "def test_runs(): pass")
     (tmp_path / "pytest.ini").write_text("[pytest]\nusefixtures = weft_clear")

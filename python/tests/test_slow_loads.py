@@ -50,9 +50,10 @@ class Database:
 
 
 @pytest.fixture
-def database(cache):
+def database(new_cache):
     assert weft.ready()
-    return Database(cache)
+    # The repeat of `clear` would follow the real clock.
+    return Database(new_cache(repeat_after=0))
 
 
 @pytest.fixture

@@ -76,7 +76,7 @@ class Table:
         """Creates the table in `peer` if necessary, and returns its loads in flight."""
         state: _peer.PeerState = peer.state
         if (flights := state.flights.get(self.store)) is None:
-            self.store.attach(peer)
+            self.store.attach(peer, state.detector.settings.is_test)
             flights = state.flights.setdefault(self.store, {})
         return flights
 
