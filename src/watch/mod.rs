@@ -210,13 +210,22 @@ pub struct BatchWatch {
     batches: Option<Subscription>,
     /// The rest of one batch that had intents between its other records.
     parts: VecDeque<WatchBatch>,
+    hides_intents: bool,
     _membership: Option<Arc<dyn Send + Sync>>,
 }
 
 impl BatchWatch {
     pub(crate) fn new(channel: Option<Arc<Channel>>) -> Self {
         let batches = channel.and_then(Subscription::subscribe);
-        Self { batches, parts: VecDeque::new(), _membership: None }
+        Self { batches, parts: VecDeque::new(), hides_intents: true, _membership: None }
+    }
+
+    /// Includes the records of intents, for a reader that accounts for every sequence number. They
+    /// belong to no [run](AppliedBatch::runs).
+    #[must_use]
+    pub const fn with_intents(mut self) -> Self {
+        self.hides_intents = false;
+        self
     }
 
     /// Makes this subscription keep the peer in the mesh.
@@ -238,7 +247,7 @@ impl BatchWatch {
             match self.batches.as_mut()?.next().await {
                 None => self.batches = None,
                 Some(batch) if is_prompt(&batch) => {}
-                Some(WatchBatch::Applied(batch)) if batch.has_intents() => {
+                Some(WatchBatch::Applied(batch)) if self.hides_intents && batch.has_intents() => {
                     self.parts
                         .extend(batch.without_intents().map(Arc::new).map(WatchBatch::Applied));
                 }

@@ -93,7 +93,7 @@ impl DemoPeer {
     }
 
     async fn serve(mut self) -> anyhow::Result<()> {
-        let mut watch = self.mesh.watch_batches();
+        let mut watch = self.mesh.watch_batches().with_intents();
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut ticks = 0_u32;
