@@ -1,7 +1,6 @@
 //! A web service that caches user names. Run three copies, numbered 1 to 3.
 
 use std::error::Error;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
@@ -23,7 +22,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // Join the other copies. `WEFT_*` variables configure the mesh, and one host needs none.
     let mesh = Mesh::builder("tutorial").name(format!("web-{copy}")).env().start().await?;
     mesh.ready().await;
-    let users = mesh.cache_builder("users").time_to_live(Duration::from_secs(600)).build()?;
+    let users = mesh.cache("users")?;
 
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -7,7 +7,8 @@ use weft::mesh::{BindError, Multicast};
 use weft::{Cache, Mesh, PublishError, Raw, StartError, Versioned};
 
 use super::{
-    eventually, peer, start, start_cluster, wait_for_applied, wait_for_membership, wait_for_status,
+    catch_up, eventually, peer, start, start_cluster, wait_for_applied, wait_for_membership,
+    wait_for_status,
 };
 
 /// Returns a multicast group on a port that is currently free on all addresses.
@@ -64,7 +65,7 @@ async fn pushed_value_replaces_older_versions_on_other_peers() {
             || caches[1].get("apple") == Some(Versioned::new(version, 100 + version));
         eventually("the reader has the new value", has_new_value).await;
     }
-    wait_for_applied(&meshes[2], "writer", 98).await;
+    catch_up(&meshes[2], &meshes[0]).await;
     assert_eq!(caches[2].get("apple"), None, "a peer without the key does not store it");
 }
 

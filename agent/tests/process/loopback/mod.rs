@@ -125,3 +125,9 @@ async fn wait_for_applied(mesh: &Mesh, peer: &str, records: u64) {
     })
     .await;
 }
+
+/// Waits until `mesh` has applied everything that `writer` has published.
+async fn catch_up(mesh: &Mesh, writer: &Mesh) {
+    let token = writer.token().await.expect("the writer is running");
+    mesh.reached(&token, TIMEOUT).await.expect("the records arrive");
+}

@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft::cache::Written;
 use weft::{Cache, Mesh, PublishError};
 
-use super::{peer, start_cluster, wait_for_applied};
+use super::{catch_up, peer, start_cluster};
 use crate::support::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,7 +25,7 @@ async fn delayed_writer_does_not_store_an_outdated_value() {
     let written = caches[1].write_through("ann", async || Ok::<_, PublishError>(2)).await;
     assert_eq!((written, caches[1].get("ann")), (Ok(2), Some(2)));
     let token = meshes[1].token().await.unwrap();
-    wait_for_applied(&meshes[0], "b", 1).await;
+    catch_up(&meshes[0], &meshes[1]).await;
     assert_eq!(delayed.insert(1), Written::Overtaken);
     assert_eq!(caches[0].get("ann"), None, "the source holds 2");
     assert_eq!(
@@ -33,7 +33,7 @@ async fn delayed_writer_does_not_store_an_outdated_value() {
         Ok(None),
         "the source holds 2"
     );
-    wait_for_applied(&meshes[1], "a", 1).await;
+    catch_up(&meshes[1], &meshes[0]).await;
     assert_eq!(caches[1].get("ann"), None, "b cannot tell which commit was last");
 }
 
@@ -65,9 +65,8 @@ async fn caches_match_the_source_after_concurrent_writes() {
     for writer in writers {
         writer.await.unwrap();
     }
-    let total = u64::from(WRITERS * WRITES);
-    wait_for_applied(&meshes[0], "b", total).await;
-    wait_for_applied(&meshes[1], "a", total).await;
+    catch_up(&meshes[0], &meshes[1]).await;
+    catch_up(&meshes[1], &meshes[0]).await;
     for (number, value) in (0_u32..).zip(source.iter()) {
         for cache in &caches {
             let cached = cache.get(number.to_le_bytes());

@@ -22,7 +22,11 @@ async fn record_and_cache_counters_equal_the_operations() {
     for mesh in [&a, &b] {
         eventually("the peer is ready", || mesh.gates().iter().all(|gate| gate.open)).await;
     }
-    let [on_a, on_b] = [&a, &b].map(|mesh| mesh.cache::<u32>("users").unwrap());
+    // The numbers of intent records and of repeated invalidations would depend on timing.
+    let [on_a, on_b] = [&a, &b].map(|mesh| {
+        let builder = mesh.cache_builder::<u32>("users").write_intents(false);
+        builder.repeat_after(Duration::ZERO).build().unwrap()
+    });
     let key = |number: u32| format!("user:{number}");
 
     // Each of the 7 writes on `a` removes one of the 10 entries of `b`.
