@@ -161,7 +161,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let (sender, positions) = oneshot::channel();
         let sent = !self.shared.namespace.is_local
             && self.registry().mailbox().send(Request::Positions(sender));
-        let positions = sent.then(|| pollster::block_on(positions).ok()).flatten();
+        let positions =
+            sent.then(|| pollster::block_on(tokio::task::unconstrained(positions)).ok()).flatten();
         let positions =
             positions.ok_or(io::ErrorKind::Unsupported)?.ok_or(io::ErrorKind::NotConnected)?;
         let (path, hasher) = (path.as_ref(), self.shared.publisher.hasher());

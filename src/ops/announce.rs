@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use thiserror::Error;
+use tokio::task::unconstrained;
 use weft_cache::sync::woken;
 
 use super::acks::{AckError, Acks, Missing};
@@ -59,7 +60,8 @@ pub(crate) fn acknowledged(
     async move {
         let error = match wait {
             Ok(None) => return Ok(()),
-            Ok(Some(outcome)) => match woken(outcome).await {
+            // A blocking call in a Tokio task never yields, so a spent budget would not be renewed.
+            Ok(Some(outcome)) => match woken(unconstrained(outcome)).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(silent)) => {
                     let missing = |peer| Missing { peer, is_live: true, is_link_cut: false };

@@ -13,7 +13,7 @@ use weft::cache::Written;
 use weft::invalidation::AckError;
 use weft::{Cache, EntryOptions, Mesh, PublishError, Write};
 
-use super::{eventually, peer, start, start_cluster, wait_for_status};
+use super::{catch_up, eventually, peer, start, start_cluster};
 use crate::support::TIMEOUT;
 
 /// A value that runs a callback on drop, unless it was returned to the test.
@@ -328,8 +328,6 @@ async fn writes_propagate_while_other_values_panic_on_drop() {
         drop(cache);
     }
     meshes[0].invalidate("users", KEYS.to_le_bytes()).blocking().unwrap();
-    wait_for_status(&meshes[1], "both event loops keep running", |status| {
-        status.streams.iter().any(|stream| stream.applied == u64::from(KEYS) + 5_001)
-    })
-    .await;
+    // Both event loops keep running.
+    catch_up(&meshes[1], &meshes[0]).await;
 }
