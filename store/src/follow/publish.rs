@@ -198,8 +198,10 @@ async fn send<'a, K: AsRef<[u8]> + Send + 'a>(
     if deadline.is_none() {
         match invalidate().acked(1).timeout(PUBLISH_TIMEOUT).await {
             Ok(_) => return Ok(Outcome::Acknowledged),
-            Err(AckError::Unconfirmed { .. }) => return Ok(Outcome::Queued),
-            // There is no other peer, or the queue is full. The call below repeats other errors.
+            Err(AckError::Unconfirmed { .. } | AckError::TooFewPeers { .. }) => {
+                return Ok(Outcome::Queued);
+            }
+            // The queue is full. The call below repeats other errors.
             Err(_) => {}
         }
     }

@@ -127,6 +127,15 @@ async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) {
         .unwrap_or_else(|_| panic!("timed out waiting until {description}"));
 }
 
+/// Starts a second peer, without which `mesh` publishes no intents.
+async fn join(mesh: &Mesh) -> Mesh {
+    let other = Mesh::builder("shop").bind(([127, 0, 0, 1], 0).into()).name("other");
+    let other = other.seed(mesh.status().addr.to_string()).start().await.expect("a free port");
+    assert!(other.ready().await);
+    mesh.wait_for(|_| mesh.members().len() == 2).await.expect("the mesh is running");
+    other
+}
+
 fn metric(mesh: &Mesh, name: &str) -> f64 {
     let families = mesh.metrics().families();
     let family =

@@ -43,6 +43,7 @@ async fn refusal_by_the_breaker_is_not_announced() {
         users.put("j", "x".repeat(90)).await.expect_err("the store is full");
     }
     let _guard = stop_clock();
+    let _other = join(&mesh).await;
     let before = mesh.token().await.expect("a token");
     let error = users.put("k", "new".into()).await.expect_err("the breaker is open");
     assert!(error.to_string().contains("circuit breaker"), "{error}");

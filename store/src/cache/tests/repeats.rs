@@ -11,6 +11,7 @@ async fn write_is_announced_before_the_store_changes_and_warm_up_outlasts_the_fi
     store.0.set("bob", Some("Bob")).await;
     assert_eq!(users.warm_up().run().await.expect("the store is up").cached, 1);
 
+    let _other = join(&mesh).await;
     store.0.is_blocked.store(true, SeqCst);
     let before = mesh.token().await.expect("a token");
     let announced = async {
