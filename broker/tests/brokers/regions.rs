@@ -53,8 +53,10 @@ fn link(gateway: &Gateway) -> RegionStatus {
     gateway.status().regions.remove(0)
 }
 
+/// Opens a cache without repeats, because that of the first import's flush would pass for another.
 fn open_cache(mesh: &Mesh, name: &str) -> Cache<u8> {
-    mesh.cache_builder(name).full_keys(true).build().expect("a cache opens")
+    let builder = mesh.cache_builder(name).full_keys(true).repeat_after(Duration::ZERO);
+    builder.build().expect("a cache opens")
 }
 
 async fn open_carts(mesh: &Mesh) -> Replicated<String> {
