@@ -259,10 +259,11 @@ async fn copies_from_a_cache_that_started_on_a_replica_expire() {
     let keys = Vec::from_iter((0..60).map(|number| number.to_string()));
     store.write(&Vec::from_iter(keys.iter().map(|key| put(key, "old")))).await.unwrap();
     redis_command::<()>(&server.url(), &demote).await;
-    let reader = StoredCache::<String>::builder(peers[0].mesh.cache_builder("rows"), store, Raw);
+    let rows = |mesh: &Mesh| mesh.cache_builder("rows").time_to_live(Duration::MAX);
+    let reader = StoredCache::<String>::builder(rows(&peers[0].mesh), store, Raw);
     let reader = reader.loads(|loads| loads.once_per_cluster(Json)).build().unwrap();
     let empty = weft_store::MemoryStore::default();
-    let other = StoredCache::<String>::builder(peers[1].mesh.cache_builder("rows"), empty, Raw);
+    let other = StoredCache::<String>::builder(rows(&peers[1].mesh), empty, Raw);
     let other = other.loads(|loads| loads.once_per_cluster(Json)).build().unwrap();
     let expires = |cache: &weft::Cache<Option<String>>, key| {
         cache.describe(key).expires_in.is_some_and(|it| it <= Duration::from_secs(600))
@@ -281,7 +282,7 @@ async fn copies_from_a_cache_that_started_on_a_replica_expire() {
     reader.save_to(&file, &Json).unwrap();
     let mesh = Mesh::builder("shop").bind("127.0.0.1:0".parse().unwrap()).resume(&file);
     let mesh = mesh.seed(peers[0].mesh.status().addr.to_string()).start().await.unwrap();
-    let restored = mesh.cache("rows").unwrap();
+    let restored = rows(&mesh).build().unwrap();
     restored.restore_from(&file, Json).await.unwrap();
     assert!(expires(&restored, "saved"));
     assert_eq!(reader.describe("saved").expires_in, None);

@@ -3,6 +3,7 @@
 use std::fmt::{self, Write as _};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use sqlx::PgPool;
 use tokio::task::JoinHandle;
@@ -122,7 +123,9 @@ pub(crate) async fn peers_with(
         let mesh = mesh.bind("127.0.0.1:0".parse().expect("an address"));
         let mesh = mesh.seeds(peers.first().map(|first| first.mesh.status().addr.to_string()));
         let mesh = mesh.start().await.expect("a free port");
-        let cache = mesh.cache_builder("users").stale_while_revalidate(true);
+        // The repeat of a follower's first flush would pass for another flush.
+        let cache = mesh.cache_builder("users").repeat_after(Duration::ZERO);
+        let cache = cache.stale_while_revalidate(true);
         peers.push(Peer { cache: cache.build().expect("a valid cache"), mesh });
     }
     for peer in &peers {
