@@ -78,7 +78,7 @@ export interface Cache<V> {
 
   /**
    * Calls `write`, which must include its commit, and then invalidates the keys and tags. Returns the
-   * result of `write`. If this process dies meanwhile, the agent invalidates them, and if the agent
+   * result of `write`. If this process dies first, the agent invalidates them, and if the agent
    * dies too, another peer does.
    *
    * Inside `write`, reads bypass all caches, and invalidations are repeated at its end. That follows

@@ -104,7 +104,7 @@ class Change:
     """The invalidation of some keys, of a tag, or else of a whole table.
 
     While a commit may need it, it has guards. Each tells other processes to publish it if this one
-    dies, and removes the values that were loaded meanwhile when it ends.
+    dies, and removes the values that were loaded during it when it ends.
     """
 
     __slots__ = ("_guards", "_tracker", "held_at", "holders", "keys", "number", "table", "tag")

@@ -64,7 +64,8 @@ impl<C: Loads<Value = V>, V: Clone + Send + Sync + 'static> Lead<C, V> {
         let share =
             Share { start, is_new: true, load: SharedFuture::promised(), error: PhantomData };
         let (onset, overdue_after) = (terms.onset.clone(), Some(terms.overdue_after));
-        let (key, privacy) = (Arc::<[u8]>::from(key), terms.privacy);
+        let key = Arc::<[u8]>::from(key);
+        let privacy = terms.privacy;
         let flight = Flight {
             hash,
             key: Arc::clone(&key),

@@ -57,7 +57,7 @@ impl Request<'_> {
         self.target.registry.release(guard.held);
         match (&guard.loads, self.target.cache()) {
             (Some((cache, id)), _) => cache.end_guard(*id),
-            // A cache that was opened since has only values that were loaded meanwhile.
+            // A cache opened after the guard began loaded all its values during the guard.
             (None, Some(cache)) if !guard.had_cache => {
                 for (record, _) in self.records().unwrap_or_default() {
                     Record::with_queued(&record, |record| {

@@ -18,7 +18,7 @@ const LOADS_PER_WRITE: usize = 2;
 /// The same, while the key's writes overlap.
 const LOADS_PER_OVERLAPPING_WRITE: usize = 12;
 
-/// What happened during a drill.
+/// The events of a drill.
 pub(super) struct Budget<'a> {
     pub(super) plan: &'a Plan,
     pub(super) changes: &'a [Change],
@@ -35,7 +35,8 @@ impl Budget<'_> {
             times.entry((call.service, call.row)).or_default().push(call.began);
         }
         times.into_iter().find_map(|((service, row), times)| {
-            let (count, limit) = (times.len(), self.limit(service, row));
+            let count = times.len();
+            let limit = self.limit(service, row);
             let first = &times[..count.min(6)];
             (count > limit).then(|| {
                 format!("service {service} loaded row {row} {count} times, not {limit}: {first:?}")

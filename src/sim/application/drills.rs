@@ -89,7 +89,8 @@ impl Stage<'_> {
         }
         self.set(Condition::Down);
         for _ in 0..20 {
-            let (writer, row) = (context.below(self.servers.len()), context.pick(&CHANGED_ROWS));
+            let writer = context.below(self.servers.len());
+            let row = context.pick(&CHANGED_ROWS);
             self.start(writer, self.guarded_way(), row, Breakpoint::None);
             self.fleet.run_for(context.time(MS..STEP));
         }
@@ -98,8 +99,10 @@ impl Stage<'_> {
     }
 
     fn overlap(&mut self) {
-        let (context, way) = (Arc::clone(&self.context), self.guarded_way());
-        let (writers, count) = (1 + context.below(2), 20);
+        let context = Arc::clone(&self.context);
+        let way = self.guarded_way();
+        let writers = 1 + context.below(2);
+        let count = 20;
         for reader in self.servers[..2].iter().cloned() {
             let runtime = reader.mesh.runtime().clone();
             runtime.spawn(async move {

@@ -79,7 +79,7 @@ pub(super) struct Transaction<'a> {
     breakpoint: Arc<Mutex<Breakpoint>>,
 }
 
-/// What other peers were told before a commit.
+/// The notice that other peers got before a commit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Notice {
     None,

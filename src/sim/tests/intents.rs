@@ -1,4 +1,4 @@
-//! Write intents: what they cover, and what they cost.
+//! The coverage and cost of write intents.
 
 use std::time::Duration;
 
