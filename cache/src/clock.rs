@@ -100,14 +100,16 @@ pub(crate) struct Clock {
     base: u64,
     /// The coarse clock's value when the precise clock was last published.
     last_coarse: AtomicU64,
-    /// The most recently published precise time, in ticks. Never decreases.
-    cached_tick: AtomicU32,
+    /// The latest tick that can have been reached while the coarse clock keeps that value: the
+    /// published time plus [`COARSE_STALL_MAX`], which hits then need not add. Never decreases.
+    latest_tick: AtomicU32,
 }
 
 impl Clock {
     pub(crate) fn new(source: TimeSource) -> Self {
         let base = source.now().as_nanos();
-        Self { source, base, last_coarse: AtomicU64::new(0), cached_tick: AtomicU32::new(0) }
+        let latest_tick = AtomicU32::new(COARSE_STALL_MAX);
+        Self { source, base, last_coarse: AtomicU64::new(0), latest_tick }
     }
 
     /// Returns the precise time, in nanoseconds since the cache was created.
@@ -136,19 +138,18 @@ impl Clock {
     pub(crate) fn is_well_before(&self, deadline: Tick) -> bool {
         // See `now_with_coarse` for the orderings.
         self.source.coarse().is_some_and(|coarse| coarse == self.last_coarse.load(Acquire))
-            && u64::from(self.cached_tick.load(Relaxed)) + u64::from(COARSE_STALL_MAX)
-                < u64::from(deadline.0)
+            && self.latest_tick.load(Relaxed) < deadline.0
     }
 
     /// Like [`now_for`](Self::now_for), but takes the coarse clock's value as a parameter.
     #[inline]
     pub(crate) fn now_with_coarse(&self, coarse: Option<u64>, deadline: Tick) -> Tick {
-        // Pairs with the Release store in `refresh`, so `cached_tick` is at least as recent as the
+        // Pairs with the Release store in `refresh`, so `latest_tick` is at least as recent as the
         // time published with this coarse value.
         if coarse != Some(self.last_coarse.load(Acquire)) {
             return self.refresh(coarse);
         }
-        let cached_tick = Tick(self.cached_tick.load(Relaxed));
+        let cached_tick = Tick(self.latest_tick.load(Relaxed) - COARSE_STALL_MAX);
         let is_near = deadline > cached_tick && deadline.0 - cached_tick.0 <= COARSE_STALL_MAX;
         if is_near { Tick::at(self.nanos()) } else { cached_tick }
     }
@@ -159,7 +160,7 @@ impl Clock {
         if let Some(coarse) = coarse {
             // `fetch_max`, because a thread that was preempted after reading the clock must not
             // overwrite a later time.
-            self.cached_tick.fetch_max(now.0, Relaxed);
+            self.latest_tick.fetch_max(now.0.saturating_add(COARSE_STALL_MAX), Relaxed);
             self.last_coarse.store(coarse, Release);
         }
         now
