@@ -42,9 +42,9 @@ export class CoherentCache<V> implements Cache<V> {
     this.#writer = new Writer(this.#outbox, this.#entries);
     this.#subscriber = subscription.add(name, {
       // The stream also has this process's own invalidations, so each is repeated once.
-      apply: (changes, isConnecting) => {
+      apply: (changes, isFirst) => {
         remove(changes);
-        this.#repeats.add(changes, isConnecting);
+        this.#repeats.add(changes, isFirst);
       },
       onConnected: () => this.#outbox.beginAgain(),
     });

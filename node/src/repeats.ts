@@ -20,10 +20,10 @@ export class Repeats {
     this.#apply = apply;
   }
 
-  /** `isConnecting` marks a clear that only stands for what happened before a connection. */
-  add(changes: readonly Change[], isConnecting: boolean): void {
+  /** `isFirst` marks a clear that only stands for the time before the cache was opened. */
+  add(changes: readonly Change[], isFirst: boolean): void {
     if (this.#delayMs === undefined) {
-      if (!isConnecting) {
+      if (!isFirst) {
         changes.forEach((change) => this.#addIfRoom(change));
       }
     } else if (this.#delayMs > 0) {

@@ -11,8 +11,8 @@ const CONNECT_WAIT_MS = 500;
 
 /** How a cache handles the stream. */
 export interface Listener {
-  /** `isConnecting` marks a clear that only stands for what happened before a connection. */
-  apply(changes: readonly Change[], isConnecting: boolean): void;
+  /** `isFirst` marks a clear that only stands for the time before the cache was opened. */
+  apply(changes: readonly Change[], isFirst: boolean): void;
   /** Called at the first ping of each connection. */
   onConnected(): void;
 }
@@ -109,7 +109,7 @@ export class Subscription {
           if (performance.now() > pingedAt + SILENCE_MAX_MS) {
             throw new Error("the stream is overdue");
           }
-          const isPing = this.#handle(data, isConnecting);
+          const isPing = this.#handle(data);
           if (isPing && isConnecting) {
             isConnecting = false;
             this.#subscribers.forEach((subscriber) => subscriber.onConnected());
@@ -133,7 +133,7 @@ export class Subscription {
   }
 
   /** Applies an event, and returns whether it is a ping. Whatever is not understood clears. */
-  #handle(data: string, isConnecting: boolean): boolean {
+  #handle(data: string): boolean {
     const { format, type, changes, may_cache, problem } = parse(data);
     if (format === 1 && type === "ping") {
       for (const subscriber of this.#subscribers.values()) {
@@ -155,7 +155,7 @@ export class Subscription {
         this.#subscribers.get(namespace)?.apply(change, false);
       }
     } else {
-      this.#subscribers.forEach((subscriber) => subscriber.apply(ALL, isConnecting));
+      this.#subscribers.forEach((subscriber) => subscriber.apply(ALL, subscriber.isNew));
     }
     return false;
   }

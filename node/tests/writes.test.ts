@@ -139,6 +139,18 @@ suite("default settings (needs root)", { concurrency: 3 }, () => {
     await converge(reader, 1);
   });
 
+  test("a writer is killed before it has reconnected to the only agent", async () => {
+    await using scene = await Scene.create();
+    const { agent, writer, reader } = await scene.pair();
+    await send(writer, "hold-write");
+    await agent.stop();
+    await writer.stop();
+    await scene.agent({}, agent.address);
+    await converge(reader, 0);
+    await scene.commit();
+    await converge(reader, 1);
+  });
+
   for (const [name, command] of [
     ["loads read a replica that lags behind the write", "write-elsewhere"],
     ["the application invalidates just before its commit", "invalidate"],
