@@ -295,6 +295,8 @@ pub enum StalenessBug {
     TrustsOtherTasks,
     /// A cancelled write keeps the values that were loaded while it was open.
     CancelKeepsLoads,
+    /// A failed guard of a tag keeps the values that were loaded during it without tags.
+    KeepsPlainLoads,
     /// A call that can attach tags gets a value from one that cannot.
     ServesPlainValues,
 }

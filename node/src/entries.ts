@@ -42,11 +42,11 @@ export class Entries<V> {
     return guard;
   }
 
-  /** Removes what the guard covers and was loaded since `addGuard`. Older values stay. */
-  removeGuard(guard: Guard): void {
+  /** Removes the guard's suspects that were loaded since `addGuard`. Older values stay. */
+  removeGuard(guard: Guard, hasFailed: boolean): void {
     this.#guards.delete(guard);
     if (this.#loads > guard.firstLoad) {
-      this.invalidate(guard.changes.toList(), guard.firstLoad);
+      this.invalidate(guard.suspects(hasFailed), guard.firstLoad);
     }
   }
 

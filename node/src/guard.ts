@@ -1,6 +1,6 @@
 // What an open write changes in one cache, and which loads may read its uncommitted rows.
 
-import { Changes } from "./changes.ts";
+import { type Change, Changes } from "./changes.ts";
 
 /**
  * A driver's callback loses the context of its write, so any load may be the transaction's own. If
@@ -16,6 +16,8 @@ export class Guard {
   #keyLoads: Map<string, number> | undefined;
   /** The loads of all other keys that it covers. */
   #otherLoads = 0;
+  /** The keys that were loaded without tags, which hides whether the write's tags cover them. */
+  #untagged: Changes | undefined;
 
   /** Counts a load outside the write's context. Returns whether it may not be stored or shared. */
   makesPrivate(key: string, tags: readonly string[]): boolean {
@@ -25,6 +27,18 @@ export class Guard {
       this.#keyLoads.set(key, loads);
       return loads <= PRIVATE_LOADS;
     }
+    if (tags.length === 0) {
+      this.#untagged ??= new Changes();
+      this.#untagged.add([{ kind: "key", texts: [key] }]);
+    }
     return this.changes.covers(key, tags) && ++this.#otherLoads <= PRIVATE_LOADS;
+  }
+
+  /** Returns the entries that may hold an uncommitted row, if they were loaded during the write. */
+  suspects(hasFailed: boolean): readonly Change[] {
+    const changes = this.changes.toList();
+    const hasTags = changes.some((change) => change.kind === "tag" && change.texts.length > 0);
+    // A successful write must reload no key that it does not name.
+    return hasFailed && hasTags ? changes.concat(this.#untagged?.toList() ?? []) : changes;
   }
 }

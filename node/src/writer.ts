@@ -94,7 +94,7 @@ export class Writer {
 
   /** Ends a write that has changed nothing. An undelivered end can only cost reloads. */
   static async #cancel(guards: Guards): Promise<void> {
-    guards.forEach((guard, writer) => writer.#end(guard));
+    guards.forEach((guard, writer) => writer.#end(guard, true));
     await Promise.allSettled(guards.keys().map((writer) => writer.#outbox.flush()));
   }
 
@@ -110,7 +110,7 @@ export class Writer {
       } else {
         writer.#send(changes);
       }
-      writer.#end(guard);
+      writer.#end(guard, isInDoubt);
     }
     const flush = (writer: Writer): Promise<void> =>
       writer.flush(undefined, "the write has succeeded, but ");
@@ -138,8 +138,8 @@ export class Writer {
     }
   }
 
-  #end(guard: Guard): void {
-    this.#entries.removeGuard(guard);
+  #end(guard: Guard, hasFailed: boolean): void {
+    this.#entries.removeGuard(guard, hasFailed);
     this.#outbox.end(guard);
   }
 

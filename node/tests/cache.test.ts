@@ -305,7 +305,7 @@ test("repeatAfter removes what was loaded from a lagging replica", async () => {
   assert.equal(it.agent.requests, 0);
 });
 
-test("by default an invalidation is repeated once after five seconds, and a connection is not", async () => {
+test("by default an invalidation is repeated once after five seconds, but no first connection", async () => {
   using it = new Process();
   await it.missing(["a", "b"]);
   it.log.push({ namespace: "users", keys: ["a"] });
@@ -322,6 +322,8 @@ test("by default an invalidation is repeated once after five seconds, and a conn
   it.agent.restart();
   await it.advance(1_000);
   assert.deepEqual(await it.missing(["a", "b"]), ["a", "b"]);
+  await it.advance(5_600);
+  assert.deepEqual(await it.missing(["a", "b"]), ["a", "b"], "a restart may have lost an intent");
   await it.advance(10_000);
   assert.deepEqual(await it.missing(["a", "b"]), []);
 
@@ -563,6 +565,28 @@ test("the first eight loads of a driver's callback are private, and no later one
       await it.advance(600);
       assert.deepEqual([await it.get(1), await it.get(2)], [1, 2]);
     }
+  }
+});
+
+test("a callback's load without tags outlives a tag's write only if that succeeds", async () => {
+  const endings = [
+    { ending: ({ cancel }: Write) => cancel(), missing: ["stored", "running"] },
+    { ending: () => assert.fail(), missing: ["stored", "running"] },
+    { ending: () => undefined, missing: [] },
+  ];
+  for (const { ending, missing } of endings) {
+    using it = new Process();
+    await it.missing(["earlier"]);
+    const outside = AsyncLocalStorage.snapshot();
+    const transaction = async (write: Write): Promise<void> => {
+      await outside(() => it.users.getOrLoad("stored", () => -1));
+      await outside(() => it.users.getOrLoad("other tag", () => 1, { tags: ["u"] }));
+      void outside(() => it.users.getOrLoad("running", () => sleep(500).then(() => -1)));
+      ending(write);
+    };
+    await it.finish(Promise.allSettled([it.users.changing([], transaction, { tags: ["t"] })]));
+    await it.advance(600);
+    assert.deepEqual(await it.missing(["earlier", "stored", "other tag", "running"]), missing);
   }
 });
 

@@ -5,6 +5,8 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 
+import type { Write } from "weft-mesh";
+
 import { type Bug, ModelAgent, World, compile, seeded, sleep } from "./support/world.ts";
 
 const KEYS = Array.from({ length: 12 }, (_, key) => key);
@@ -23,7 +25,7 @@ const BUGS: Record<string, Bug> = {
   "ignores tags": ["entries.ts", "this.#tagged.get(tag)?.forEach", "[].forEach"],
   "ignores resets": [
     "subscription.ts",
-    "(subscriber) => subscriber.apply(ALL, isConnecting)",
+    "(subscriber) => subscriber.apply(ALL, subscriber.isNew)",
     "() => 0",
   ],
   "ignores the verdict": ["subscription.ts", "liveUntil = may_cache === true", "liveUntil = true"],
@@ -43,7 +45,9 @@ const BUGS: Record<string, Bug> = {
   ],
   "leaves its intents to an agent that restarts": ["cache.ts", "this.#outbox.beginAgain()", "0"],
   "never resolves an intent": ["outbox.ts", "this.#ending.push(intent.id);", ""],
-  "repeats nothing by default": ["repeats.ts", "!isConnecting", "false"],
+  "repeats nothing by default": ["repeats.ts", "!isFirst", "false"],
+  "repeats no reset": ["subscription.ts", "apply(ALL, subscriber.isNew)", "apply(ALL, true)"],
+  "keeps rolled-back rows without tags": ["guard.ts", "hasFailed && hasTags", "false"],
   "shares a callback's load": ["guard.ts", "PRIVATE_LOADS = 8", "PRIVATE_LOADS = 0"],
   "keeps rolled-back rows": ["entries.ts", "this.#loads > guard.firstLoad", "false"],
   "serves an entry without the caller's tags": ["cache.ts", "entry.tags.length > 0", "true"],
@@ -140,13 +144,23 @@ async function simulate(
           exposed[key]!--;
           cancel();
         }),
+      () => {
+        const transaction = async ({ cancel }: Write): Promise<void> => {
+          exposed[key]!++;
+          await withoutContext(() => cache.getOrLoad(key, () => SHARED_UNCOMMITTED));
+          await sleep(below(300));
+          exposed[key]!--;
+          cancel();
+        };
+        return cache.changing([], transaction, tagsOf(key));
+      },
       () =>
         cache.changing(key, () => {
           void sleep(below(30_000)).then(() => commit(key));
           throw new Error("the statement timed out");
         }),
     ];
-    const [result] = await Promise.allSettled([forms[below(25) === 0 ? 4 : below(4)]!()]);
+    const [result] = await Promise.allSettled([forms[below(25) === 0 ? 5 : below(5)]!()]);
     if (result.status === "fulfilled") {
       confirmed[key]!.push({ version, at: Date.now() });
     }
@@ -172,14 +186,23 @@ async function simulate(
   }
 
   async function fail({ agent }: Host): Promise<void> {
-    // By default, a cache does not repeat the invalidations from before its agent's restart.
-    const state = (agent.state = (["frozen", "cut off", "killed"] as const)[
-      below(hasLag ? 2 : 3)
-    ]!);
+    const state = (agent.state = (["frozen", "cut off", "killed"] as const)[below(3)]!);
     await sleep(below(8_000));
     agent.state = "up";
     if (state === "killed") {
       agent.restart();
+    }
+  }
+
+  /** Makes a change that `host` only learns of through a reset, while the replica may lack it. */
+  async function restartAfterWrite(host: Host, writer: Host, key: number): Promise<void> {
+    host.agent.state = "killed";
+    commit(key);
+    await writer.cache.invalidate(key);
+    host.agent.restart();
+    for (let elapsed = 0; elapsed < LAG_MS; elapsed += 50) {
+      void read(host, key);
+      await sleep(50);
     }
   }
 
@@ -195,6 +218,9 @@ async function simulate(
   // Readers keep their caches full until every late commit has been covered.
   for (let second = 0; second < 50; second++) {
     hosts.forEach((host) => KEYS.forEach((key) => void read(host, key)));
+    if (second === 42) {
+      void restartAfterWrite(hosts[0]!, hosts[1]!, below(KEYS.length));
+    }
     await world.advance(1_000);
   }
   for (const { agent, cache } of hosts) {

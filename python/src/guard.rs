@@ -10,19 +10,19 @@ use crate::peer::lock;
 use crate::pending::Pending;
 use crate::raw::without_signals;
 
-/// An open intent. Dropping it without `cancel` puts its commit in doubt.
+/// An open intent. Dropping it without `end` puts its commit in doubt.
 #[pyclass(frozen, module = "weft_mesh._native")]
 pub(crate) struct Guard {
     #[pyo3(get)]
     peer: Py<Handle>,
-    /// `None` once it has been cancelled. The GIL keeps the lock from being contended.
+    /// `None` once it has ended. The GIL keeps the lock from being contended.
     held: Mutex<Option<Box<dyn Held>>>,
 }
 
 /// An [`Invalidate`] with any type of key.
 trait Held: Send {
     fn acknowledged(&self) -> Pending;
-    fn cancel(self: Box<Self>);
+    fn end(self: Box<Self>, has_failed: bool);
 }
 
 impl Guard {
@@ -47,11 +47,12 @@ impl Guard {
         }
     }
 
-    /// Ends the intent without invalidating, after the records that are already queued.
-    fn cancel(&self) {
+    /// Ends the intent without invalidating, after the records that are already queued. If the
+    /// transaction of a tag `has_failed`, this also removes the values that were loaded without tags.
+    fn end(&self, has_failed: bool) {
         let guard = lock(&self.held).take();
         if let Some(guard) = guard {
-            without_signals(|| guard.cancel());
+            without_signals(|| guard.end(has_failed));
         }
     }
 }
@@ -60,7 +61,7 @@ impl Drop for Guard {
     fn drop(&mut self) {
         // A peer publishes its open intents when it leaves, and a fork's belong to its parent.
         if !self.peer.get().mesh().is_running() {
-            self.cancel();
+            self.end(true);
         }
         let guard = lock(&self.held).take();
         if let Some(guard) = guard {
@@ -77,7 +78,11 @@ impl<K: AsRef<[u8]> + Send + 'static> Held for Invalidate<'static, K> {
         })
     }
 
-    fn cancel(self: Box<Self>) {
-        drop(self.cancel_on_drop());
+    fn end(self: Box<Self>, has_failed: bool) {
+        if has_failed {
+            drop(self.cancel_on_drop());
+        } else {
+            self.end_guard();
+        }
     }
 }

@@ -291,6 +291,24 @@ def test_uncommitted_row_does_not_outlive_its_block(
     assert read(1, "committed") == "committed"
 
 
+@pytest.mark.parametrize("ending", ["commit", "cancel", "raise"])
+def test_load_without_tags_outlives_the_block_of_a_tag_only_if_that_succeeds(
+    cache: weft.Cache, ending: str
+) -> None:
+    unrelated = cache.cached(key="{key}")(lambda key: "committed")
+    assert weft.ready()
+    with contextlib.suppress(LookupError), cache.changing(tag="t") as write:
+        elsewhere(cache.get_or_load, 1, lambda: "written")
+        elsewhere(unrelated, 2)
+        elsewhere(lambda: cache.get_or_load(3, lambda: "committed", tags=["u"]))
+        if ending == "cancel":
+            write.cancel()
+        elif ending == "raise":
+            raise LookupError
+    assert cache.get(1) == ("written" if ending == "commit" else None)
+    assert [cache.get(2), cache.get(3)] == ["committed", "committed"]
+
+
 def test_uncommitted_row_in_a_new_peer_does_not_outlive_its_block(cache: weft.Cache) -> None:
     with cache.changing(1) as write:
         weft.close()

@@ -107,7 +107,17 @@ class Change:
     dies, and removes the values that were loaded during it when it ends.
     """
 
-    __slots__ = ("_guards", "_tracker", "held_at", "holders", "keys", "number", "table", "tag")
+    __slots__ = (
+        "_guards",
+        "_tracker",
+        "has_failed",
+        "held_at",
+        "holders",
+        "keys",
+        "number",
+        "table",
+        "tag",
+    )
 
     def __init__(
         self, table: Table, keys: Sequence[str] | None = None, tag: str | None = None
@@ -116,6 +126,8 @@ class Change:
         self.number, self.held_at = next(sequence), 0.0
         # The serial numbers of the transactions that share the guards.
         self.holders: set[int] = set()
+        # Whether one of them was rolled back, or has an unknown outcome.
+        self.has_failed = False
         self._guards: list[Guard] = []
         # The peer whose guards have seen every load since the change was declared.
         self._tracker: Peer | None = None
@@ -125,6 +137,7 @@ class Change:
 
         If its commit is in doubt, the peer publishes it again for the next 36 seconds.
         """
+        self.has_failed |= is_in_doubt
         while True:
             peer = self._attach()
             try:
@@ -168,7 +181,8 @@ class Change:
             guards, self._guards = self._guards, []
             self._tracker = None
             for guard in guards:
-                guard.cancel()
+                # An alias stands for one key, so its guard concerns no load without tags.
+                guard.end(self.has_failed and not self.keys)
 
     def is_tracked(self) -> bool:
         """Returns whether ending the guards removes every value that may be uncommitted."""

@@ -32,7 +32,7 @@ use crate::key_trace::TracedCopy;
 use crate::ops::{Invalidate, Lease, NamespaceOrCache, Target};
 use crate::publish::{Outgoing, Publisher};
 use crate::registry::{
-    AnyCache, Guards, Invalidation, NamespaceRef, OpenWrites, Registry, Repeats,
+    AnyCache, Ending, Guards, Invalidation, NamespaceRef, OpenWrites, Registry, Repeats,
 };
 use crate::types::{Figure, Rules};
 
@@ -532,8 +532,8 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
         self.open_guard(records, task)
     }
 
-    fn end_guard(&self, id: u64) {
-        self.close_guard(id);
+    fn end_guard(&self, id: u64, ending: Ending) {
+        self.close_guard(id, ending);
     }
 
     fn freeze(&self) -> Frozen<'_> {

@@ -15,7 +15,7 @@ use super::tiering::Admitted;
 use super::written::Written;
 use crate::mailbox::Intent;
 use crate::publish::{Outgoing, WriteSlot};
-use crate::registry::{Listed, OwnedChangeGuard};
+use crate::registry::{Ending, Listed, OwnedChangeGuard};
 use crate::trace::{self, Span};
 use crate::types::PublishError;
 
@@ -104,6 +104,14 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
         self.is_open = false;
         drop(self.intent.take());
         self.keys.listed().for_each(|(hash, listed)| self.shared.discard_loads(hash, listed));
+        self.close_guard(Ending::Failed);
+    }
+
+    #[inline]
+    fn close_guard(&mut self, ending: Ending) {
+        if let Some(id) = self.guard.take() {
+            self.shared.close_guard(id, ending);
+        }
     }
 
     /// Publishes the change, which must already have been applied locally. `push` is the record
@@ -156,6 +164,7 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> OpenWrite<V, K> {
         let intent = self.intent.take().flatten().map(Intent::doubt);
         self.shared.registry.doubt(self.record(), publisher, intent);
         self.invalidate();
+        self.close_guard(Ending::Failed);
     }
 }
 
@@ -165,7 +174,7 @@ impl<V: Clone + Send + Sync + 'static, K: Keys<V>> Drop for OpenWrite<V, K> {
         if self.is_open {
             self.doubt();
         }
-        self.guard.into_iter().for_each(|id| self.shared.close_guard(id));
+        self.close_guard(Ending::Committed);
         self.keys.listed().for_each(|(hash, listed)| self.shared.open_writes.remove(hash, listed));
     }
 }

@@ -8,21 +8,16 @@ use super::Shared;
 use super::answer::FillMode;
 use crate::bugs::StalenessBug;
 use crate::publish::{EntryOptions, Outgoing};
-use crate::registry::{Guarded, Invalidation, Listed, Record};
+use crate::registry::{Ending, Guarded, Invalidation, Listed, Record};
 
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
-    /// In a fork, the guards' lock may be held forever, and nothing is stored.
-    #[inline]
-    fn has_guards(&self) -> bool {
-        self.guards.any() && self.store.is_here()
-    }
-
     /// Records that the current task begins a load.
     #[inline]
     pub(super) fn begin_load(&self, hash: KeyHash, key: &[u8]) -> Privacy {
         let is_written = self.open_writes.begin_load(hash);
-        let guarded =
-            if self.has_guards() { self.guards.begin_load(hash, key) } else { Privacy::Shared };
+        // In a fork, the guards' lock may be held forever, and nothing is stored.
+        let has_guards = self.guards.any() && self.store.is_here();
+        let guarded = if has_guards { self.guards.begin_load(hash, key) } else { Privacy::Shared };
         match guarded {
             _ if StalenessBug::SharesUncommitted.is_injected() => Privacy::Shared,
             _ if is_written => Privacy::Private,
@@ -38,8 +33,11 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         (options, kept): (Option<&EntryOptions>, &[u32]),
         privacy: Privacy,
     ) -> bool {
-        privacy == Privacy::Private
-            || self.has_guards() && self.end_guarded_load((hash, key), (options, kept), privacy)
+        match privacy {
+            Privacy::Shared if !self.guards.any() => false,
+            Privacy::Private => true,
+            _ => self.end_guarded_load((hash, key), (options, kept), privacy),
+        }
     }
 
     #[cold]
@@ -49,6 +47,9 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         (options, kept): (Option<&EntryOptions>, &[u32]),
         privacy: Privacy,
     ) -> bool {
+        if !self.store.is_here() {
+            return false;
+        }
         let mut buffer = None;
         let stated = options.filter(|options| options.states_tags());
         let tags = stated.map_or(kept, |it| it.meta(&mut buffer, &self.publisher, |_| None).tags);
@@ -93,7 +94,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     }
 
     /// Removes what was loaded while the guard was open.
-    pub(super) fn close_guard(&self, id: u64) {
+    pub(super) fn close_guard(&self, id: u64, ending: Ending) {
         if !self.store.is_here() {
             return;
         }
@@ -101,7 +102,9 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         let (hashes, tags) = self.guards.loading(id);
         hashes.into_iter().for_each(|hash| self.store.refuse_loads(hash));
         tags.into_iter().for_each(|tag| self.store.refuse_loads_with_tag(tag));
-        for hash in self.guards.remove(id) {
+        let ending =
+            if StalenessBug::KeepsPlainLoads.is_injected() { Ending::Committed } else { ending };
+        for hash in self.guards.remove(id, ending) {
             self.store.remove(KeyHash(hash));
         }
     }

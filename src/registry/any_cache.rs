@@ -9,7 +9,7 @@ use weft_proto::id::KeyHash;
 use weft_proto::wire::push::PushRecord;
 
 use super::auditable::Auditable;
-use super::{Invalidation, OpenWrites, Repeats};
+use super::{Ending, Invalidation, OpenWrites, Repeats};
 use crate::key_trace::TracedCopy;
 use crate::publish::Outgoing;
 use crate::types::Figure;
@@ -35,7 +35,7 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
     /// Starts to track the loads of the entries that `records` will invalidate, by `task` or others.
     fn begin_guard(&self, records: &[Outgoing], task: Option<u32>) -> Option<u64>;
     /// Removes the values of those loads.
-    fn end_guard(&self, id: u64);
+    fn end_guard(&self, id: u64, ending: Ending);
     /// See `Store::freeze`. Only [`together`] may call this.
     fn freeze(&self) -> Frozen<'_>;
     /// Applies and counts key invalidations from another peer.

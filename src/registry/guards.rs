@@ -3,6 +3,9 @@
 //! This does for [guards](crate::Invalidate::repeat_on_drop) what [`OpenWrites`](super::OpenWrites)
 //! does for writes. A guard can name a tag, a pattern or any number of keys, so each keeps its own
 //! list of loads.
+//!
+//! A load that can name no tags may belong to any guard of a tag. Its value is shared, so that a
+//! successful write reloads no other key, and is removed if the guard fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
@@ -32,12 +35,27 @@ pub(crate) struct Guarded {
     pub(crate) pattern: Option<Pattern>,
 }
 
+/// How the transaction of a guard has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Committed,
+    /// It was rolled back, or its outcome is unknown.
+    Failed,
+}
+
 /// The open guards of one cache. The application's transactions bound their number.
 #[derive(Default)]
 pub(crate) struct Guards {
     /// Spares loads the lock. `SeqCst` orders it with the fence, as the lock would.
     count: AtomicUsize,
-    open: Mutex<BTreeMap<u64, Guard>>,
+    open: Mutex<Open>,
+}
+
+#[derive(Default)]
+struct Open {
+    guards: BTreeMap<u64, Guard>,
+    /// The number of failed guards of tags, which wraps around.
+    failures: u32,
 }
 
 struct Guard {
@@ -55,6 +73,8 @@ struct Loaded {
     /// Whether the guard covers the key itself, and not only a tag that its value may have.
     is_covered: bool,
     is_filled: bool,
+    /// Whether a value of the key was stored whose tags are unknown.
+    lacks_tags: bool,
 }
 
 impl Guard {
@@ -68,7 +88,7 @@ impl Guard {
         fits.then(|| self.loaded.entry(hash.0).or_default())
     }
 
-    fn begin_load(&mut self, hash: KeyHash, key: &[u8]) -> Privacy {
+    fn begin_load(&mut self, hash: KeyHash, key: &[u8], failures: u32) -> Privacy {
         let is_named = self.guarded.hashes.contains(&hash.0);
         let is_covered = is_named || self.matches(key);
         if !is_covered && self.guarded.tags.is_empty() {
@@ -76,7 +96,7 @@ impl Guard {
         }
         let is_own = self.task == Some(current_task());
         let has_budget = is_named || self.private_loads < PRIVATE_LOADS;
-        let privacy = if is_covered { Privacy::Private } else { Privacy::IfTagged };
+        let privacy = if is_covered { Privacy::Private } else { Privacy::IfTagged(failures) };
         let Some(loaded) = self.loaded(hash) else { return privacy };
         loaded.is_covered = is_covered;
         if is_own {
@@ -85,7 +105,7 @@ impl Guard {
         // Counting by key too lets the waiters of a hot key share its ninth load.
         loaded.count = loaded.count.saturating_add(1);
         if loaded.count > PRIVATE_LOADS || !has_budget {
-            return Privacy::Shared;
+            return if is_covered { Privacy::Shared } else { Privacy::Watched(failures) };
         }
         self.private_loads += u32::from(is_covered && !is_named);
         privacy
@@ -98,12 +118,19 @@ impl Guard {
             // The transaction may have changed any value whose tags are unknown.
             None => is_own && !self.guarded.tags.is_empty(),
         };
-        if is_tagged && privacy == Privacy::IfTagged {
+        if is_tagged && matches!(privacy, Privacy::IfTagged(_)) {
             self.private_loads = self.private_loads.saturating_add(u32::from(!is_own));
             return true;
         }
         let is_covered = is_tagged || self.guarded.hashes.contains(&hash.0) || self.matches(key);
-        is_covered && self.loaded(hash).map(|loaded| loaded.is_filled = true).is_none()
+        let lacks_tags = tags.is_none() && !self.guarded.tags.is_empty();
+        if !is_covered && !lacks_tags {
+            return false;
+        }
+        let Some(loaded) = self.loaded(hash) else { return true };
+        loaded.is_filled |= is_covered;
+        loaded.lacks_tags |= lacks_tags;
+        false
     }
 }
 
@@ -116,17 +143,17 @@ impl Guards {
 
     /// Opens a guard, and returns its ID.
     pub(crate) fn add(&self, guarded: Guarded, task: Option<u32>) -> u64 {
-        let mut open = self.open();
-        let id = open.last_key_value().map_or(0, |(id, _)| id + 1);
-        open.insert(id, Guard { guarded, task, private_loads: 0, loaded: BTreeMap::new() });
-        self.count.store(open.len(), SeqCst);
+        let guards = &mut self.open().guards;
+        let id = guards.last_key_value().map_or(0, |(id, _)| id + 1);
+        guards.insert(id, Guard { guarded, task, private_loads: 0, loaded: BTreeMap::new() });
+        self.count.store(guards.len(), SeqCst);
         id
     }
 
     /// Records that the current task begins a load.
     pub(crate) fn begin_load(&self, hash: KeyHash, key: &[u8]) -> Privacy {
-        let mut open = self.open();
-        let privacies = open.values_mut().map(|guard| guard.begin_load(hash, key));
+        let Open { guards, failures } = &mut *self.open();
+        let privacies = guards.values_mut().map(|guard| guard.begin_load(hash, key, *failures));
         privacies.max().unwrap_or(Privacy::Shared)
     }
 
@@ -138,8 +165,15 @@ impl Guards {
         tags: Tags<'_>,
         privacy: Privacy,
     ) -> bool {
-        let mut is_private = false;
-        for guard in self.open().values_mut() {
+        let mut open = self.open();
+        let mut is_private = match privacy {
+            // A guard that has failed since the load began can no longer remove its value.
+            Privacy::Watched(failures) | Privacy::IfTagged(failures) => {
+                tags.is_none() && failures != open.failures
+            }
+            Privacy::Shared | Privacy::Private => false,
+        };
+        for guard in open.guards.values_mut() {
             is_private |= guard.end_load(hash, key, tags, privacy);
         }
         is_private
@@ -148,22 +182,28 @@ impl Guards {
     /// Returns the keys and the tags whose loads in flight may have read the guard's transaction.
     pub(crate) fn loading(&self, id: u64) -> (Vec<KeyHash>, Vec<u32>) {
         let open = self.open();
-        let Some(guard) = open.get(&id) else { return Default::default() };
+        let Some(guard) = open.guards.get(&id) else { return Default::default() };
         let covered = guard.loaded.iter().filter(|(_, loaded)| loaded.is_covered);
         let tags = guard.guarded.tags.iter().filter(|_| !guard.loaded.is_empty());
         (covered.map(|(&hash, _)| KeyHash(hash)).collect(), tags.copied().collect())
     }
 
-    /// Closes a guard, and returns the keys that were stored while it was open.
-    pub(crate) fn remove(&self, id: u64) -> Vec<u64> {
+    /// Closes a guard, and returns the keys whose stored values may come from its transaction.
+    pub(crate) fn remove(&self, id: u64, ending: Ending) -> Vec<u64> {
+        let has_failed = ending == Ending::Failed;
         let mut open = self.open();
-        let loaded = open.remove(&id).map(|guard| guard.loaded).unwrap_or_default();
-        self.count.store(open.len(), SeqCst);
+        let Some(guard) = open.guards.remove(&id) else { return Vec::new() };
+        if has_failed && !guard.guarded.tags.is_empty() && !guard.loaded.is_empty() {
+            open.failures = open.failures.wrapping_add(1);
+        }
+        self.count.store(open.guards.len(), SeqCst);
         drop(open);
-        loaded.into_iter().filter(|(_, loaded)| loaded.is_filled).map(|(hash, _)| hash).collect()
+        let is_suspect = |loaded: &Loaded| loaded.is_filled || has_failed && loaded.lacks_tags;
+        let suspects = guard.loaded.into_iter().filter(|(_, loaded)| is_suspect(loaded));
+        suspects.map(|(hash, _)| hash).collect()
     }
 
-    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Guard>> {
+    fn open(&self) -> MutexGuard<'_, Open> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -55,7 +55,7 @@ pub(crate) use self::discovery::{Discovery, FIRST_PEER_LATCH};
 pub(crate) use self::doubt_schedule::{ROUNDS as DOUBT_ROUNDS, widened};
 use self::doubts::Doubts;
 pub(crate) use self::doubts::Held;
-pub(crate) use self::guards::{Guarded, Guards};
+pub(crate) use self::guards::{Ending, Guarded, Guards};
 use self::housekeeper::Housekeeper;
 use self::inherited::InheritedCaches;
 pub(crate) use self::invalidation::Invalidation;

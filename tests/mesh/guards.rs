@@ -3,8 +3,10 @@
 use std::future::ready;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
-use weft::{Answer, Cache, EntryOptions, Invalidate, Load, Mesh};
+use weft::cache::Reservation;
+use weft::{Answer, Cache, EntryOptions, Invalidate, Load, Mesh, Write};
 
 use crate::settings::Loading;
 
@@ -105,6 +107,82 @@ async fn plain_load_in_the_task_of_a_tag_guard_is_not_stored() {
         assert_eq!(users.get("ann"), None, "{plain:?}");
         drop(guard.cancel_on_drop());
     }
+}
+
+/// Loads `ann` without tags, and begins to load `bob`, in a task of its own.
+async fn load_plainly(users: &Cache<u8>, plain: Loading) -> Reservation<u8> {
+    let users = users.clone();
+    let load = async move {
+        assert_eq!(plain.load(&users, "ann", ready(UNCOMMITTED)).await, Ok(UNCOMMITTED));
+        users.reserve("bob")
+    };
+    tokio::spawn(load).await.unwrap()
+}
+
+#[tokio::test]
+async fn plain_load_in_another_task_does_not_outlive_a_failed_tag_guard() {
+    use Loading::{GetOrLoad, GetOrLoadStale, ReadThrough, Reservation};
+    let failures: [fn(Invalidate<'_>); 2] =
+        [|guard| drop(guard.cancel_on_drop()), |guard| drop(guard)];
+    for plain in [ReadThrough, GetOrLoad, GetOrLoadStale, Reservation] {
+        for fail in failures {
+            let users = users().await;
+            assert!(users.reserve("cy").fill(COMMITTED));
+            let earlier = users.reserve("di");
+            let guard = users.invalidate_tag("staff").begin().await;
+            let in_flight = load_plainly(&users, plain).await;
+            fail(guard);
+            assert!(!in_flight.fill(UNCOMMITTED), "{plain:?}");
+            assert!(earlier.fill(COMMITTED));
+            assert_eq!(users.get_many(["ann", "cy"]), [None, Some(COMMITTED)], "{plain:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn plain_load_in_another_task_does_not_outlive_a_failed_cascade() {
+    let failures: [fn(Write<u8>); 2] = [Write::cancel, drop];
+    for fail in failures {
+        let users = users().await;
+        let write = users.begin_write("team").await.unwrap().cascade();
+        let in_flight = load_plainly(&users, Loading::ReadThrough).await;
+        fail(write);
+        assert!(!in_flight.fill(UNCOMMITTED));
+        assert_eq!(users.get("ann"), None);
+    }
+}
+
+#[tokio::test]
+async fn caller_after_a_rollback_gets_no_plain_load_from_before_it() {
+    let users = users().await;
+    let guard = users.invalidate_tag("staff").begin().await;
+    let (reply, query) = oneshot::channel();
+    let read = |query: BoxFuture<'static, u8>| {
+        let users = users.clone();
+        tokio::spawn(async move { Loading::ReadThrough.load(&users, "ann", query).await })
+    };
+    let in_transaction = read(query.map(Result::unwrap).boxed());
+    tokio::task::yield_now().await;
+    drop(guard.cancel_on_drop());
+    let other = read(ready(COMMITTED).boxed());
+    tokio::task::yield_now().await;
+    reply.send(UNCOMMITTED).unwrap();
+    assert_eq!(in_transaction.await.unwrap(), Ok(UNCOMMITTED));
+    assert_eq!(other.await.unwrap(), Ok(COMMITTED));
+}
+
+#[tokio::test]
+async fn committed_tag_guard_and_cascade_keep_plain_loads() {
+    let users = users().await;
+    let guard = users.invalidate_tag("staff").begin().await;
+    let write = users.begin_write("team").await.unwrap().cascade();
+    let cache = users.clone();
+    let load = async move { (cache.reserve("ann").fill(COMMITTED), cache.reserve("bob")) };
+    let (is_stored, in_flight) = tokio::spawn(load).await.unwrap();
+    guard.await.unwrap();
+    write.invalidate();
+    assert!(is_stored && in_flight.fill(COMMITTED));
+    assert_eq!(users.get("ann"), Some(COMMITTED));
 }
 
 #[tokio::test]

@@ -328,7 +328,7 @@ where
         let overdue = current.as_deref_mut().filter(|flight| flight.is_overdue(store));
         let is_overdue = overdue.is_some_and(|it| timeout.is_some() || !self.postpone_hedge(it));
         let is_reliable = |terms: &Terms<V>| {
-            (terms.privacy == Privacy::Shared || !self.was_refused)
+            (matches!(terms.privacy, Privacy::Shared | Privacy::Watched(_)) || !self.was_refused)
                 && (terms.can_attach || !self.can_attach || !store.refuses_plain())
                 && (!terms.is_borrowed || abandoned < ABANDONED_MAX || abandoned <= terms.abandoned)
         };

@@ -116,8 +116,11 @@ pub enum HedgeLimit {
 pub enum Privacy {
     /// Its value is for every caller.
     Shared,
-    /// That depends on the tags that it returns.
-    IfTagged,
+    /// That holds unless it can name no tags, and the cache's count of failed transactions, which it
+    /// carries, has changed when it ends.
+    Watched(u32),
+    /// Like `Watched`, but it also depends on the tags that the load returns.
+    IfTagged(u32),
     /// Its value is only for its own caller.
     Private,
 }

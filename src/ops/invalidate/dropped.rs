@@ -11,7 +11,7 @@ use super::Invalidate;
 use super::request::{Request, Target};
 use crate::ops::refusal::Refusal;
 use crate::publish::Portion;
-use crate::registry::Invalidation;
+use crate::registry::{Ending, Invalidation};
 use crate::types::PublishError;
 
 impl Drop for Request<'_> {
@@ -20,7 +20,7 @@ impl Drop for Request<'_> {
         let is_refused = || self.refusal.as_ref().is_some_and(Refusal::is_set);
         if self.held.is_some() || self.publishes_on_drop && !is_refused() {
             self.complete();
-            self.release();
+            self.release(Ending::Failed);
         }
     }
 }
@@ -38,7 +38,7 @@ impl Request<'_> {
             return result;
         }
         self.publishes_on_drop = false;
-        result.map(|()| self.release()).map_err(|error| self.fail(error))
+        result.map(|()| self.release(Ending::Committed)).map_err(|error| self.fail(error))
     }
 
     #[cold]

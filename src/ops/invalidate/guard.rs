@@ -3,7 +3,7 @@
 use super::request::{Guard, Request, Target};
 use crate::mailbox::Intent;
 use crate::publish::Outgoing;
-use crate::registry::Record;
+use crate::registry::{Ending, Record};
 
 impl Request<'_> {
     /// Makes the request guard a commit. If it is invalid, finishing or dropping it reports that.
@@ -28,7 +28,8 @@ impl Request<'_> {
             }
             None => Intent::open(registry.mailbox(), records),
         };
-        self.release();
+        // The new guard has not seen the earlier loads, so none of them may stay.
+        self.release(Ending::Failed);
         self.held =
             Some(Box::new(Guard { held, intent, loads, had_cache, task, is_committing: true }));
     }
@@ -46,17 +47,17 @@ impl Request<'_> {
 
     /// Ends the guard, if the request is one. Its records, if any, must already be queued.
     #[inline]
-    pub(super) fn release(&mut self) {
+    pub(super) fn release(&mut self, ending: Ending) {
         if let Some(guard) = self.held.take() {
-            self.end_guard(&guard);
+            self.end_guard(&guard, ending);
         }
     }
 
     #[cold]
-    fn end_guard(&self, guard: &Guard) {
+    fn end_guard(&self, guard: &Guard, ending: Ending) {
         self.target.registry.release(guard.held);
         match (&guard.loads, self.target.cache()) {
-            (Some((cache, id)), _) => cache.end_guard(*id),
+            (Some((cache, id)), _) => cache.end_guard(*id, ending),
             // A cache opened after the guard began loaded all its values during the guard.
             (None, Some(cache)) if !guard.had_cache => {
                 for (record, _) in self.records().unwrap_or_default() {

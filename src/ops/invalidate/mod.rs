@@ -24,6 +24,7 @@ use super::acks::Acked;
 use super::announce::{SilentPeers, acknowledged};
 use super::refusal::Refusal;
 use crate::publish::{Call, CapacityWait, Portion, Publishing};
+use crate::registry::Ending;
 use crate::runtime::current_task;
 use crate::types::{ConsistencyToken, PublishError};
 
@@ -242,7 +243,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// any, or when a timeout should abandon the invalidation.
     pub fn cancel_on_drop(mut self) -> Self {
         self.request.publishes_on_drop = false;
-        self.request.release();
+        self.request.release(Ending::Failed);
         self
     }
 
@@ -259,7 +260,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// - If the guard is dropped unfinished, it is published again over 36 seconds, like a
     ///   [dropped write](crate::Write#dropping).
     /// - [Loads](crate::Write#loads-during-a-write) of its keys, or that return its tag, do not
-    ///   outlive it.
+    ///   outlive it. If a tag's guard is cancelled or dropped, neither do loads that can name no tags.
     ///
     /// A guard that fails for lack of queue capacity returns the error, and then counts as dropped.
     /// Use [`check`](Self::check) to find invalid arguments before the commit.
@@ -296,6 +297,14 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     pub fn guard_without_task(mut self) -> Self {
         self.request.hold(None);
         self
+    }
+
+    /// Ends a guard without publishing, for a caller that invalidates separately. Unlike
+    /// [`cancel_on_drop`](Self::cancel_on_drop), it keeps the values that were loaded without tags.
+    #[doc(hidden)]
+    pub fn end_guard(mut self) {
+        self.request.publishes_on_drop = false;
+        self.request.release(Ending::Committed);
     }
 
     /// Starts the wait of [`begin`](Self::begin) for this guard, and for all that began before it.
@@ -370,7 +379,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// See [`Invalidate`].
     pub fn local(mut self) -> Result<(), PublishError> {
         self.request.publishes_on_drop = false;
-        self.request.release();
+        self.request.release(Ending::Committed);
         self.request.apply_locally()
     }
 
@@ -383,7 +392,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     pub fn try_now(mut self) -> Result<(), PublishError> {
         self.request.publishes_on_drop = false;
         self.request.attempt(Portion::Whole).map_err(|error| self.request.fail(error))?;
-        self.request.release();
+        self.request.release(Ending::Committed);
         Ok(())
     }
 

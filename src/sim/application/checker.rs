@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::database::Failure;
 use super::plan::{MS, Plan, Repeat, SECOND, SLOW_QUERY};
 use super::schema::{Kind, Row, UNCOMMITTED, Value, Way, team};
+use super::service::Connection;
 use crate::sim::links::nanos;
 
 /// The documented seconds after which a write with an unknown outcome is published again.
@@ -158,10 +159,18 @@ impl Checker {
     }
 
     /// Counts a load within the transaction of a change. Returns `false` if that has ended.
-    pub(super) fn count_uncommitted_load(&mut self, index: usize, is_spawned: bool) -> bool {
+    pub(super) fn count_uncommitted_load(
+        &mut self,
+        connection: Connection,
+        is_plain: bool,
+    ) -> bool {
+        let Connection { change: index, is_spawned } = connection;
         let loads = self.count_load(self.changes[index].writer, self.changes[index].rows.start);
         let change = &mut self.changes[index];
-        change.is_exposed |= is_spawned && loads - change.earlier_loads > PRIVATE_LOADS;
+        // The guard of a tag cannot recognise a load that names none.
+        let is_unrecognised = is_plain && change.way == Way::Tag;
+        let has_no_private_loads = loads - change.earlier_loads > PRIVATE_LOADS;
+        change.is_exposed |= is_spawned && (is_unrecognised || has_no_private_loads);
         change.ended.is_none()
     }
 

@@ -46,6 +46,7 @@ pub const BUGS: &[(&str, StalenessBug)] = &[
     ("all-loads-private", StalenessBug::AllLoadsPrivate),
     ("trusts-other-tasks", StalenessBug::TrustsOtherTasks),
     ("cancel-keeps-loads", StalenessBug::CancelKeepsLoads),
+    ("keeps-plain-loads", StalenessBug::KeepsPlainLoads),
     ("serves-plain-values", StalenessBug::ServesPlainValues),
 ];
 
@@ -101,6 +102,10 @@ pub(super) fn plan_for(bug: StalenessBug, seed: u64) -> Plan {
             Plan { rollbacks: 0.5, ..plain }
         }
         Bug::GuardIgnoresLoads => Plan { rollbacks: 0.5, holds_invalidations: true, ..plain },
+        Bug::KeepsPlainLoads => {
+            let plan = Plan { tags: true, has_plain_readers: true, ..plain };
+            Plan { rollbacks: 0.5, holds_invalidations: true, ..plan }
+        }
         Bug::ServesPlainValues => Plan { tags: true, has_plain_readers: true, ..plain },
         Bug::ForgetsWrittenKeys => Plan { lag: 300 * MS, ..plain },
         Bug::NoDefaultRepeat => Plan { lag: 300 * MS, ..drill(Drill::Writes) },

@@ -245,9 +245,11 @@ impl Service {
         Box::pin(async move {
             let (context, this) = (&self.context, Arc::clone(&self));
             let (cache, key) = (self.cache(kind), kind.key(row));
+            let is_plain = self.may_be_plain(kind) && context.chance(0.5);
             let make = async move || {
-                let (plan, Connection { change, is_spawned }) = (&this.context.plan, connection);
-                if !lock(&this.context.checker).count_uncommitted_load(change, is_spawned) {
+                let plan = &this.context.plan;
+                let change = connection.change;
+                if !lock(&this.context.checker).count_uncommitted_load(connection, is_plain) {
                     return Err(io::ErrorKind::NotConnected.into());
                 }
                 if let Some(inner) = plan.inner(kind) {
@@ -256,7 +258,7 @@ impl Service {
                 this.await_query(row, None, Some(this.context.pick(&[MS, plan.query_max]))).await;
                 Ok(Value::new(UNCOMMITTED + change as u64, row))
             };
-            let result = match context.plan.attachments(kind, row..row + 1) {
+            let result = match context.plan.attachments(kind, row..row + 1).filter(|_| !is_plain) {
                 Some(options) => {
                     let answer = async |_| Ok(Answer::with_options(make().await?, options));
                     cache.read_through_with(key, answer).await

@@ -184,6 +184,7 @@ fn every_injected_bug_is_detected() {
             StalenessBug::SharesUncommitted
             | StalenessBug::GuardIgnoresLoads
             | StalenessBug::TrustsOtherTasks
+            | StalenessBug::KeepsPlainLoads
             | StalenessBug::CancelKeepsLoads => "uncommitted:",
             StalenessBug::AnnouncesWithoutAck
             | StalenessBug::BeginsUnannounced

@@ -189,7 +189,7 @@ impl Guards {
     }
 }
 
-/// Opens the guards when it is first polled, and cancels them when it is polled again.
+/// Opens the guards when it is first polled, and ends them when it is polled again.
 async fn hold(
     mesh: Mesh,
     namespace: String,
@@ -211,6 +211,6 @@ async fn hold(
         if std::mem::replace(&mut is_resolved, true) { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
-    drop(whole.map(Invalidate::cancel_on_drop));
-    parts.into_iter().for_each(|guard| drop(guard.cancel_on_drop()));
+    whole.into_iter().for_each(Invalidate::end_guard);
+    parts.into_iter().for_each(Invalidate::end_guard);
 }
