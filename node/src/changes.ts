@@ -15,7 +15,7 @@ export const ALL: readonly Change[] = [{ kind: "all" }];
 
 export class Changes {
   count = 0;
-  characters = 0;
+  #characters = 0;
   /** `undefined` once the set covers the whole cache. */
   #texts: Map<Kind, Set<string>> | undefined = new Map();
 
@@ -35,13 +35,13 @@ export class Changes {
         for (const text of change.texts) {
           if (set.size < set.add(text).size) {
             this.count++;
-            this.characters += text.length;
+            this.#characters += text.length;
           }
         }
       }
-      if (change.kind === "all" || this.count > TEXTS_MAX || this.characters > CHARACTERS_MAX) {
+      if (change.kind === "all" || this.count > TEXTS_MAX || this.#characters > CHARACTERS_MAX) {
         this.#texts = undefined;
-        this.count = this.characters = 0;
+        this.count = this.#characters = 0;
         return true;
       }
     }
@@ -62,13 +62,4 @@ export class Changes {
       ? Array.from(this.#texts, ([kind, set]) => ({ kind, texts: [...set] }))
       : ALL;
   }
-}
-
-/** Returns whether `sets` and `texts` together are within the limits of one set. */
-export function fitsBeside(sets: readonly Changes[], texts: readonly string[]): boolean {
-  if (sets.reduce((sum, set) => sum + set.count, texts.length) > TEXTS_MAX) {
-    return false;
-  }
-  const characters = texts.reduce((sum, text) => sum + text.length, 0);
-  return sets.reduce((sum, set) => sum + set.characters, characters) <= CHARACTERS_MAX;
 }

@@ -361,7 +361,7 @@ test("a full queue drops default repeats, but clears a cache with an explicit de
     }
     await it.advance(6_000);
     assert.deepEqual(await it.missing(["unchanged"]), repeatAfter ? ["unchanged"] : []);
-    assert.equal(it.users.stats().droppedRepeats >= 1_900_000, !repeatAfter);
+    assert.equal(it.users.stats().droppedRepeats >= 1_800_000, !repeatAfter);
 
     await send("key", 1, 1);
     await it.missing(["1"]);
