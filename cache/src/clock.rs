@@ -78,13 +78,21 @@ impl TimeSource {
     /// every few milliseconds.
     #[inline]
     fn coarse(&self) -> Option<u64> {
-        #[cfg(target_os = "linux")]
-        if self.0.is_none() {
+        if self.0.is_none() { system_coarse() } else { None }
+    }
+}
+
+/// Reads the system's coarse clock, if it has one.
+#[inline]
+#[cfg_attr(target_os = "linux", expect(clippy::unnecessary_wraps, reason = "others have none"))]
+fn system_coarse() -> Option<u64> {
+    cfg_select! {
+        target_os = "linux" => {
             let time = rustix::time::clock_gettime(rustix::time::ClockId::MonotonicCoarse);
             // Wrapping is harmless because the value is only compared for equality.
-            return Some((time.tv_sec as u64) << 30 | time.tv_nsec as u64);
+            Some((time.tv_sec as u64) << 30 | time.tv_nsec as u64)
         }
-        None
+        _ => None,
     }
 }
 
@@ -136,8 +144,9 @@ impl Clock {
     /// [`now_for`](Self::now_for) must decide.
     #[inline]
     pub(crate) fn is_well_before(&self, deadline: Tick) -> bool {
-        // See `now_with_coarse` for the orderings.
-        self.source.coarse().is_some_and(|coarse| coarse == self.last_coarse.load(Acquire))
+        // See `now_with_coarse` for the orderings. A simulated source publishes no coarse value, so it
+        // needs no test of its own.
+        system_coarse().is_some_and(|coarse| coarse == self.last_coarse.load(Acquire))
             && self.latest_tick.load(Relaxed) < deadline.0
     }
 
