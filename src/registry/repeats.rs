@@ -23,6 +23,8 @@ pub(crate) const SLOT: Duration = Duration::from_millis(100);
 /// The memory for the items of one cache: up to half a million keys. With the slots themselves and
 /// the [writes in doubt](super::doubts), that is about 8 MiB.
 const BYTES_MAX: usize = 4 << 20;
+/// The keys for which a new slot has room at most, so that the end of a burst wastes little memory.
+const EXPECTED_KEYS_MAX: usize = 512;
 /// Covers the usual lag of a database replica, and an invalidation just before its commit.
 const DELAY_DEFAULT: Duration = Duration::from_secs(5);
 
@@ -92,7 +94,7 @@ impl Repeats {
         let due = time.now().as_nanos() + self.delay;
         let due = due.next_multiple_of(SLOT.as_nanos() as u64);
         if queue.slots.back().is_none_or(|slot| slot.due != due) {
-            queue.slots.push_back(Slot { due, ..Slot::default() });
+            queue.open_slot(due);
         }
         let Some(slot) = queue.slots.back_mut().filter(|slot| !slot.clears) else { return due };
         queue.bytes -= slot.bytes;
@@ -140,8 +142,12 @@ impl Repeats {
 
     pub(super) fn take_due(&self, now: u64) -> VecDeque<Slot> {
         let mut queue = self.queue();
-        let (due, later): (VecDeque<_>, _) = queue.slots.drain(..).partition(|it| it.due <= now);
-        (queue.slots, queue.is_applying) = (later, !due.is_empty());
+        let mut due = VecDeque::new();
+        while let Some(index) = queue.slots.iter().position(|slot| slot.due <= now) {
+            due.extend(queue.slots.remove(index));
+        }
+        // Until `finish`, `may_cover` must assume that these slots can remove any key.
+        queue.is_applying = !due.is_empty();
         due
     }
 
@@ -161,6 +167,20 @@ impl Repeats {
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Queue {
+    /// Appends a slot with room for as many keys as the last one, so that a steady stream of single
+    /// records allocates once for each slot.
+    #[cold]
+    fn open_slot(&mut self, due: u64) {
+        let expected = self.slots.back().map_or(0, |last| last.keys.len().min(EXPECTED_KEYS_MAX));
+        let mut slot = Slot { due, ..Slot::default() };
+        let bytes_max = limited(BYTES_MAX).saturating_sub(self.bytes);
+        reserve(&mut slot.keys, expected, &mut slot.bytes, bytes_max);
+        self.bytes += slot.bytes;
+        self.slots.push_back(slot);
     }
 }
 
@@ -215,8 +235,12 @@ impl Slot {
 
 /// Makes room for `more` elements and adds it to `bytes`, unless that would exceed `bytes_max`.
 fn reserve<T>(list: &mut Vec<T>, more: usize, bytes: &mut usize, bytes_max: usize) -> bool {
-    let (needed, before) = (list.len() + more, list.capacity());
-    let capacity = if needed > before { needed.max(before + before / 4) } else { before };
+    let needed = list.len() + more;
+    let before = list.capacity();
+    if needed <= before {
+        return *bytes <= bytes_max;
+    }
+    let capacity = needed.max(before + before / 4);
     let total = *bytes + (capacity - before) * size_of::<T>();
     if total <= bytes_max {
         list.reserve_exact(capacity - list.len());
