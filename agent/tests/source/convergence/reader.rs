@@ -8,7 +8,7 @@ use weft::{Cache, EntryOptions, Mesh};
 use weft_test_support::wait_until;
 
 use super::writer::{IDS, TEAMS};
-use crate::harness::{Database, Session};
+use crate::harness::{Database, Session, cache_without_repeat};
 use crate::support::TIMEOUT;
 
 /// Each round looks up every entry, which is most of these tests' CPU time.
@@ -23,7 +23,7 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn start(name: &'static str, mesh: &Mesh, url: String) -> Self {
-        let cache: Cache<String> = mesh.cache("users").expect("a new namespace");
+        let cache: Cache<String> = cache_without_repeat(mesh, "users");
         let (running, stopped) = sync_channel(0);
         let reader = Self { name, cache: cache.clone(), _running: running };
         std::thread::spawn(move || {

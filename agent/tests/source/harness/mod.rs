@@ -18,7 +18,8 @@ pub(crate) use self::deployment::{Deployment, USERS, users};
 pub(crate) use self::mode::{Mode, in_both_modes};
 pub(crate) use self::outcome::Outcome;
 pub(crate) use self::peers::{
-    Entries, finding, is_publisher, join, records, wait_for_failure, wait_for_recovery,
+    Entries, cache_without_repeat, finding, is_publisher, join, records, wait_for_failure,
+    wait_for_recovery,
 };
 
 /// Runs `future` on a runtime whose tasks continue while the test blocks.

@@ -1,6 +1,7 @@
 //! Observes caches in this process, and the state of followers.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use weft::watch::Applied;
 use weft::{Cache, EntryOptions, Mesh, WatchEvent, WatchFilter};
@@ -15,7 +16,7 @@ pub(crate) struct Entries(Cache<u8>);
 
 impl Entries {
     pub(crate) fn new(mesh: &Mesh, namespace: &str) -> Self {
-        Self(mesh.cache(namespace).expect("a new namespace"))
+        Self(cache_without_repeat(mesh, namespace))
     }
 
     pub(crate) fn fill(&self, names: &[&str]) {
@@ -48,6 +49,16 @@ impl Entries {
     pub(crate) fn wait_for_flush(&self) {
         self.loses(&["no row's key"], || ());
     }
+}
+
+/// Opens a cache that loses an entry only when a record arrives. Its own repeat or expiry would pass
+/// for one of the follower's invalidations.
+pub(crate) fn cache_without_repeat<V>(mesh: &Mesh, namespace: &str) -> Cache<V>
+where
+    V: Clone + Send + Sync + 'static,
+{
+    let builder = mesh.cache_builder(namespace).repeat_after(Duration::ZERO);
+    builder.time_to_live(Duration::MAX).build().expect("a new namespace")
 }
 
 /// Returns the records of `namespace` that arrive during `action`.
