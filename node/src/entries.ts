@@ -13,8 +13,8 @@ const SHARED_MS = 30_000;
 export interface Entry<V> {
   readonly key: string;
   readonly tags: readonly string[];
-  /** Loads are numbered in the order in which they begin. */
-  readonly number: number;
+  /** Entries are numbered in the order in which they are stored. Infinite until then. */
+  number: number;
   readonly promise: Promise<V>;
   resolve(value: V): void;
   reject(error: unknown): void;
@@ -29,7 +29,7 @@ export class Entries<V> {
   readonly loading = new Map<string, Entry<V>>();
   readonly #tagged = new Map<string, Set<Entry<V>>>();
   readonly #guards = new Set<Guard>();
-  #loads = 0;
+  #nextNumber = 0;
 
   constructor(capacity: number) {
     this.stored = new LRUCache({ max: capacity, dispose: (entry) => this.#untag(entry) });
@@ -37,16 +37,16 @@ export class Entries<V> {
 
   /** Starts to keep the uncommitted rows of a write from other callers. */
   addGuard(guard: Guard): Guard {
-    guard.firstLoad = this.#loads;
+    guard.firstNumber = this.#nextNumber;
     this.#guards.add(guard);
     return guard;
   }
 
-  /** Removes the guard's suspects that were loaded since `addGuard`. Older values stay. */
+  /** Removes the guard's suspects that are loading, or were stored since `addGuard`. */
   removeGuard(guard: Guard, hasFailed: boolean): void {
     this.#guards.delete(guard);
-    if (this.#loads > guard.firstLoad) {
-      this.invalidate(guard.suspects(hasFailed), guard.firstLoad);
+    if (this.#nextNumber > guard.firstNumber || this.loading.size > 0) {
+      this.invalidate(guard.suspects(hasFailed), guard.firstNumber);
     }
   }
 
@@ -67,8 +67,7 @@ export class Entries<V> {
     const sharedMs = overdue ? 2 * overdue.sharedMs : SHARED_MS;
     const { promise, resolve, reject } = Promise.withResolvers<V>();
     const expiresAt = now + sharedMs;
-    const number = this.#loads++;
-    const entry = { key, tags, number, promise, resolve, reject, sharedMs, expiresAt };
+    const entry = { key, tags, number: Infinity, promise, resolve, reject, sharedMs, expiresAt };
     if (replaced) {
       promise.then(
         (value) => replaced.resolve(value),
@@ -80,6 +79,7 @@ export class Entries<V> {
     for (const tag of tags) {
       this.#tagged.getOrInsertComputed(tag, () => new Set()).add(entry);
     }
+    this.#reportIfUntagged(entry);
     return entry;
   }
 
@@ -92,19 +92,27 @@ export class Entries<V> {
       return this.#remove(entry.key);
     }
     entry.expiresAt = performance.now() + ttl;
+    entry.number = this.#nextNumber++;
     this.loading.delete(entry.key);
     this.stored.set(entry.key, entry);
+    this.#reportIfUntagged(entry);
   }
 
-  /** Removes the entries that the changes cover, from the load with the number `firstLoad` on. */
-  invalidate(changes: readonly Change[], firstLoad = 0): void {
+  /** Removes the entries that the changes cover, except those numbered below `firstNumber`. */
+  invalidate(changes: readonly Change[], firstNumber = 0): void {
     for (const change of changes) {
       for (const key of this.#keysOf(change)) {
         const entry = this.loading.get(key) ?? this.stored.peek(key);
-        if (entry && entry.number >= firstLoad) {
+        if (entry && entry.number >= firstNumber) {
           this.#remove(key);
         }
       }
+    }
+  }
+
+  #reportIfUntagged(entry: Entry<V>): void {
+    if (entry.tags.length === 0) {
+      this.#guards.forEach((guard) => guard.addUntagged(entry.key));
     }
   }
 

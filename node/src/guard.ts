@@ -10,8 +10,8 @@ const PRIVATE_LOADS = 8;
 
 export class Guard {
   readonly changes = new Changes();
-  /** The number of the cache's first load during the write. */
-  firstLoad = 0;
+  /** The number of the first value that the cache stores during the write. */
+  firstNumber = 0;
   /** The loads of each key that the write names. */
   #keyLoads: Map<string, number> | undefined;
   /** The loads of all other keys that it covers. */
@@ -27,11 +27,13 @@ export class Guard {
       this.#keyLoads.set(key, loads);
       return loads <= PRIVATE_LOADS;
     }
-    if (tags.length === 0) {
-      this.#untagged ??= new Changes();
-      this.#untagged.add([{ kind: "key", texts: [key] }]);
-    }
     return this.changes.covers(key, tags) && ++this.#otherLoads <= PRIVATE_LOADS;
+  }
+
+  /** Records that a load without tags has begun or ended during the write. */
+  addUntagged(key: string): void {
+    this.#untagged ??= new Changes();
+    this.#untagged.add([{ kind: "key", texts: [key] }]);
   }
 
   /** Returns the entries that may hold an uncommitted row, if they were loaded during the write. */

@@ -578,8 +578,11 @@ test("a callback's load without tags outlives a tag's write only if that succeed
     using it = new Process();
     await it.missing(["earlier"]);
     const outside = AsyncLocalStorage.snapshot();
+    const row = Promise.withResolvers<number>();
+    const stored = it.users.getOrLoad("stored", () => row.promise);
     const transaction = async (write: Write): Promise<void> => {
-      await outside(() => it.users.getOrLoad("stored", () => -1));
+      row.resolve(-1);
+      await stored;
       await outside(() => it.users.getOrLoad("other tag", () => 1, { tags: ["u"] }));
       void outside(() => it.users.getOrLoad("running", () => sleep(500).then(() => -1)));
       ending(write);
@@ -587,6 +590,21 @@ test("a callback's load without tags outlives a tag's write only if that succeed
     await it.finish(Promise.allSettled([it.users.changing([], transaction, { tags: ["t"] })]));
     await it.advance(600);
     assert.deepEqual(await it.missing(["earlier", "stored", "other tag", "running"]), missing);
+  }
+});
+
+test("a load that began before a cancelled write of its key or tag does not outlive it", async () => {
+  for (const loadMs of [100, 1_000]) {
+    for (const tags of [undefined, ["t"]]) {
+      using it = new Process();
+      await it.missing(["earlier"]);
+      void it.users.getOrLoad("k", () => sleep(loadMs).then(() => -1), { tags });
+      await it.advance(20);
+      const transaction = ({ cancel }: Write): Promise<void> => sleep(500).then(cancel);
+      await it.finish(it.users.changing(tags ? [] : "k", transaction, { tags }));
+      await it.advance(1_000);
+      assert.deepEqual(await it.missing(["earlier", "k"]), ["k"]);
+    }
   }
 });
 

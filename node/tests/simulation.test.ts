@@ -49,7 +49,7 @@ const BUGS: Record<string, Bug> = {
   "repeats no reset": ["subscription.ts", "apply(ALL, subscriber.isNew)", "apply(ALL, true)"],
   "keeps rolled-back rows without tags": ["guard.ts", "hasFailed && hasTags", "false"],
   "shares a callback's load": ["guard.ts", "PRIVATE_LOADS = 8", "PRIVATE_LOADS = 0"],
-  "keeps rolled-back rows": ["entries.ts", "this.#loads > guard.firstLoad", "false"],
+  "keeps rolled-back rows": ["entries.ts", "guard.suspects(hasFailed)", "[]"],
   "serves an entry without the caller's tags": ["cache.ts", "entry.tags.length > 0", "true"],
 };
 

@@ -328,15 +328,14 @@ impl Reservation {
         self.permit.as_ref().is_some_and(weft::cache::Reservation::is_overtaken)
     }
 
-    /// Stores the value, and returns whether it was accepted. `ttl` replaces the cache's. `tags` is
-    /// `None` if they are unknown.
+    /// Stores the value, and returns whether it was accepted. `ttl` replaces the cache's.
     ///
     /// Returns `None` if the value may come from an open write, and so must reach no other caller.
     fn fill(
         &mut self,
         value: Py<PyAny>,
         owner: u64,
-        tags: Option<Vec<String>>,
+        tags: Vec<String>,
         ttl: Option<f64>,
         kind: (bool, bool, bool, bool),
     ) -> Option<bool> {
@@ -348,11 +347,11 @@ impl Reservation {
             (is_plain, PLAIN),
         ];
         let owner = bits.iter().filter(|it| it.0).fold(owner << KIND_BITS, |all, it| all | it.1);
-        let options = tags.iter().flatten().fold(EntryOptions::new(), EntryOptions::tag);
+        let options = tags.iter().fold(EntryOptions::new(), EntryOptions::tag);
         let options = ttl.into_iter().map(seconds).fold(options, EntryOptions::ttl);
         let value = Value { object: Object::new(value), owner };
         let Some(permit) = self.permit.take() else { return Some(false) };
-        without_signals(|| permit.finish(value, Some(&options), tags.is_some()))
+        without_signals(|| permit.finish(value, Some(&options)))
     }
 }
 

@@ -48,7 +48,7 @@ impl Guard {
     }
 
     /// Ends the intent without invalidating, after the records that are already queued. If the
-    /// transaction of a tag `has_failed`, this also removes the values that were loaded without tags.
+    /// transaction `has_failed`, this also rejects the loads that may have read its rows.
     fn end(&self, has_failed: bool) {
         let guard = lock(&self.held).take();
         if let Some(guard) = guard {

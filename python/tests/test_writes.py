@@ -295,18 +295,31 @@ def test_uncommitted_row_does_not_outlive_its_block(
 def test_load_without_tags_outlives_the_block_of_a_tag_only_if_that_succeeds(
     cache: weft.Cache, ending: str
 ) -> None:
-    unrelated = cache.cached(key="{key}")(lambda key: "committed")
+    untagged = cache.cached(key="{key}")(lambda key: "written")
     assert weft.ready()
     with contextlib.suppress(LookupError), cache.changing(tag="t") as write:
         elsewhere(cache.get_or_load, 1, lambda: "written")
-        elsewhere(unrelated, 2)
+        elsewhere(untagged, 2)
         elsewhere(lambda: cache.get_or_load(3, lambda: "committed", tags=["u"]))
         if ending == "cancel":
             write.cancel()
         elif ending == "raise":
             raise LookupError
-    assert cache.get(1) == ("written" if ending == "commit" else None)
-    assert [cache.get(2), cache.get(3)] == ["committed", "committed"]
+    kept = "written" if ending == "commit" else None
+    assert [cache.get(1), cache.get(2), cache.get(3)] == [kept, kept, "committed"]
+
+
+@pytest.mark.parametrize("target", [{"key": 1}, {"tag": "t"}], ids=["key", "tag"])
+def test_load_that_spans_a_cancelled_block_is_not_stored(
+    cache: weft.Cache, target: dict[str, Any]
+) -> None:
+    def roll_back() -> None:
+        with cache.changing(1) if "key" in target else cache.changing(**target) as write:
+            write.cancel()
+
+    assert weft.ready()
+    cache.get_or_load(1, lambda: elsewhere(roll_back) or "uncommitted", tags=["t"])
+    assert cache.get(1) is None
 
 
 def test_uncommitted_row_in_a_new_peer_does_not_outlive_its_block(cache: weft.Cache) -> None:

@@ -248,9 +248,7 @@ class Miss:
             # Another transaction will replace the entry, which is no fault of the program.
             self._table.count_collision(-1)
         kind = (type(stored) is Copies, reads.is_independent, is_scoped, not self._tags.is_named)
-        # Another call of `get_or_load` may name tags for the same key.
-        tags = self._tags.texts if self._tags.texts or self._call else None
-        ttl = self._producer.ttl
+        tags, ttl = self._tags.texts, self._producer.ttl
         is_stored = reservation.fill(stored, owner, tags, ttl, kind) if reservation else False
         if is_stored:
             return None

@@ -39,7 +39,7 @@ class Peer:
 class Reservation:
     def is_overtaken(self) -> bool: ...
     def fill(
-        self, value: object, owner: int, tags: Sequence[str] | None, ttl: float | None, kind: tuple[bool, bool, bool, bool]
+        self, value: object, owner: int, tags: Sequence[str], ttl: float | None, kind: tuple[bool, bool, bool, bool]
     ) -> bool | None: ...
 
 @final

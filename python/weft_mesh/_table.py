@@ -181,8 +181,7 @@ class Change:
             guards, self._guards = self._guards, []
             self._tracker = None
             for guard in guards:
-                # An alias stands for one key, so its guard concerns no load without tags.
-                guard.end(self.has_failed and not self.keys)
+                guard.end(self.has_failed)
 
     def is_tracked(self) -> bool:
         """Returns whether ending the guards removes every value that may be uncommitted."""

@@ -90,7 +90,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// let users = mesh.cache::<u32>("users")?;
     /// users.reserve("ann").fill(7);
     /// let ann = users.describe("ann");
-    /// assert!(ann.state.is_shared() && ann.expires_in.is_none());
+    /// assert!(ann.state.is_shared() && ann.expires_in.is_some());
     /// # Ok(()) }
     /// ```
     #[must_use]

@@ -74,7 +74,7 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     /// weight, the cache's [drop backlog](crate::Cache#dropping-values) is full, the peer has
     /// left the mesh, or the value may come from an [open write](crate::Write#loads-during-a-write).
     pub fn fill(self, value: V) -> bool {
-        self.finish(value, None, false) == Some(true)
+        self.finish(value, None) == Some(true)
     }
 
     /// Like [`fill`](Self::fill), with a time to live, tags or leases for the entry.
@@ -82,17 +82,15 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     /// Also returns `false` if a tag was invalidated after the reservation, the options are
     /// [invalid](EntryOptions::check), or a lease has not been active since the reservation.
     pub fn fill_with_options(self, value: V, options: &EntryOptions) -> bool {
-        self.finish(value, Some(options), true) == Some(true)
+        self.finish(value, Some(options)) == Some(true)
     }
 
     /// Like [`fill`](Self::fill) or `fill_with_options`, but returns `None` if the value may come from
-    /// an open write, and so must not reach other callers either. Unless the load `could_tag`, guards
-    /// treat the value's tags as unknown.
+    /// an open write, and so must not reach other callers either.
     #[doc(hidden)]
-    pub fn finish(self, value: V, options: Option<&EntryOptions>, could_tag: bool) -> Option<bool> {
+    pub fn finish(self, value: V, options: Option<&EntryOptions>) -> Option<bool> {
         let Self { shared, key, hash, ticket, kept_tags, .. } = &self;
-        let attached = options.filter(|_| could_tag);
-        let is_private = shared.end_load((*hash, key), (attached, kept_tags), self.privacy)
+        let is_private = shared.end_load((*hash, key), (options, kept_tags), self.privacy)
             || shared.open_writes.end_load(*hash);
         if !self.is_key_valid || shared.rejects_values() || is_private {
             // Drop the reservation first: the value's destructor must run last.

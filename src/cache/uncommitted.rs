@@ -60,9 +60,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     /// Removes what was loaded during a write that has been cancelled.
     pub(super) fn discard_loads(&self, hash: KeyHash, listed: Listed) {
         // The fence comes first, so a load is either refused or has been marked as stored.
-        if self.open_writes.was_loaded(hash, listed) {
-            self.store.refuse_loads(hash);
-        }
+        self.store.refuse_loads(hash);
         if self.open_writes.was_filled(hash, listed)
             && !StalenessBug::CancelKeepsLoads.is_injected()
         {
@@ -98,14 +96,25 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         if !self.store.is_here() {
             return;
         }
-        // As in `discard_loads`, the fence comes first.
-        let (hashes, tags) = self.guards.loading(id);
-        hashes.into_iter().for_each(|hash| self.store.refuse_loads(hash));
-        tags.into_iter().for_each(|tag| self.store.refuse_loads_with_tag(tag));
+        // As in `discard_loads`, the fence comes first. After a commit, its invalidation is the fence.
+        if ending == Ending::Failed
+            && let Some(guarded) = self.guards.guarded(id)
+        {
+            self.refuse_loads(&guarded);
+        }
         let ending =
             if StalenessBug::KeepsPlainLoads.is_injected() { Ending::Committed } else { ending };
         for hash in self.guards.remove(id, ending) {
             self.store.remove(KeyHash(hash));
+        }
+    }
+
+    fn refuse_loads(&self, guarded: &Guarded) {
+        guarded.hashes.iter().for_each(|&hash| self.store.refuse_loads(KeyHash(hash)));
+        guarded.tags.iter().for_each(|&tag| self.store.refuse_loads_with_tag(tag));
+        // The keys of reservations are listed nowhere, so none can be matched.
+        if guarded.prefix.is_some() || guarded.pattern.is_some() {
+            self.store.refuse_all_loads();
         }
     }
 }

@@ -4,7 +4,7 @@
 //! does for writes. A guard can name a tag, a pattern or any number of keys, so each keeps its own
 //! list of loads.
 //!
-//! A load that can name no tags may belong to any guard of a tag. Its value is shared, so that a
+//! A load that names no tags may belong to any guard of a tag. Its value is shared, so that a
 //! successful write reloads no other key, and is removed if the guard fails.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ const LOADED_KEYS_MAX: usize = 1 << 16;
 type Tags<'a> = Option<&'a [u32]>;
 
 /// The entries that a guard will invalidate.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Guarded {
     pub(crate) hashes: BTreeSet<u64>,
     pub(crate) tags: BTreeSet<u32>,
@@ -70,10 +70,8 @@ struct Guard {
 #[derive(Default)]
 struct Loaded {
     count: u32,
-    /// Whether the guard covers the key itself, and not only a tag that its value may have.
-    is_covered: bool,
     is_filled: bool,
-    /// Whether a value of the key was stored whose tags are unknown.
+    /// Whether a value of the key was stored without tags.
     lacks_tags: bool,
 }
 
@@ -98,7 +96,6 @@ impl Guard {
         let has_budget = is_named || self.private_loads < PRIVATE_LOADS;
         let privacy = if is_covered { Privacy::Private } else { Privacy::IfTagged(failures) };
         let Some(loaded) = self.loaded(hash) else { return privacy };
-        loaded.is_covered = is_covered;
         if is_own {
             return privacy;
         }
@@ -123,7 +120,7 @@ impl Guard {
             return true;
         }
         let is_covered = is_tagged || self.guarded.hashes.contains(&hash.0) || self.matches(key);
-        let lacks_tags = tags.is_none() && !self.guarded.tags.is_empty();
+        let lacks_tags = tags.is_none_or(<[u32]>::is_empty) && !self.guarded.tags.is_empty();
         if !is_covered && !lacks_tags {
             return false;
         }
@@ -169,7 +166,7 @@ impl Guards {
         let mut is_private = match privacy {
             // A guard that has failed since the load began can no longer remove its value.
             Privacy::Watched(failures) | Privacy::IfTagged(failures) => {
-                tags.is_none() && failures != open.failures
+                tags.is_none_or(<[u32]>::is_empty) && failures != open.failures
             }
             Privacy::Shared | Privacy::Private => false,
         };
@@ -179,13 +176,9 @@ impl Guards {
         is_private
     }
 
-    /// Returns the keys and the tags whose loads in flight may have read the guard's transaction.
-    pub(crate) fn loading(&self, id: u64) -> (Vec<KeyHash>, Vec<u32>) {
-        let open = self.open();
-        let Some(guard) = open.guards.get(&id) else { return Default::default() };
-        let covered = guard.loaded.iter().filter(|(_, loaded)| loaded.is_covered);
-        let tags = guard.guarded.tags.iter().filter(|_| !guard.loaded.is_empty());
-        (covered.map(|(&hash, _)| KeyHash(hash)).collect(), tags.copied().collect())
+    /// Returns the entries that an open guard covers.
+    pub(crate) fn guarded(&self, id: u64) -> Option<Guarded> {
+        self.open().guards.get(&id).map(|guard| guard.guarded.clone())
     }
 
     /// Closes a guard, and returns the keys whose stored values may come from its transaction.

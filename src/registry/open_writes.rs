@@ -25,14 +25,12 @@ const PROBES_MAX: u8 = 32;
 
 /// Set in the state of a write that is not published.
 const LOCAL: u32 = 1;
-/// Set once a load of the key has begun.
-const LOADED: u32 = 2;
 /// Set once a loaded value of the key may have been cached.
-const FILLED: u32 = 4;
+const FILLED: u32 = 2;
 /// The next four bits count the loads in other tasks, up to [`PRIVATE_LOADS`].
-const ONE_LOAD: u32 = 8;
+const ONE_LOAD: u32 = 4;
 /// The other bits identify the task that began the write. A collision only costs a load.
-const TASK_SHIFT: u32 = 7;
+const TASK_SHIFT: u32 = 6;
 
 /// A transaction can move to another task, so the first loads in other tasks are private too. If all
 /// were, a hot key under overlapping writes would hardly be cached.
@@ -109,12 +107,11 @@ impl OpenWrites {
     #[inline]
     pub(crate) fn begin_load(&self, hash: KeyHash) -> bool {
         self.visit(hash, |state| {
-            let before = state.fetch_or(LOADED, Relaxed);
             let count = |state: u32| {
                 let loads = state % (1 << TASK_SHIFT) / ONE_LOAD;
                 (loads < PRIVATE_LOADS).then_some(state + ONE_LOAD)
             };
-            is_own(before)
+            is_own(state.load(Relaxed))
                 || StalenessBug::AllLoadsPrivate.is_injected()
                 || state.try_update(Relaxed, Relaxed, count).is_ok()
                     && !StalenessBug::TrustsOtherTasks.is_injected()
@@ -128,19 +125,10 @@ impl OpenWrites {
         self.visit(hash, |state| is_own(state.fetch_or(FILLED, Relaxed)))
     }
 
-    /// Returns `true` if a load of the key has begun during this write.
-    pub(crate) fn was_loaded(&self, hash: KeyHash, listed: Listed) -> bool {
-        self.state(hash, listed) & LOADED != 0
-    }
-
     /// Returns `true` if a loaded value of the key may have been stored during this write.
-    pub(crate) fn was_filled(&self, hash: KeyHash, listed: Listed) -> bool {
-        self.state(hash, listed) & FILLED != 0
-    }
-
-    fn state(&self, hash: KeyHash, Listed(step): Listed) -> u32 {
+    pub(crate) fn was_filled(&self, hash: KeyHash, Listed(step): Listed) -> bool {
         let cells = self.cells.get().filter(|_| step < PROBES_MAX);
-        cells.map_or(0, |cells| cell(cells, hash, step).state.load(Relaxed))
+        cells.is_some_and(|cells| cell(cells, hash, step).state.load(Relaxed) & FILLED != 0)
     }
 
     /// Calls `test` with the state of each open write of a key. Returns `true` if it holds for any,

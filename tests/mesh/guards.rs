@@ -98,6 +98,30 @@ async fn load_in_flight_at_a_rollback_is_not_stored() {
 }
 
 #[tokio::test]
+async fn load_that_spans_a_cancelled_guard_or_write_is_not_stored() {
+    let users = users().await;
+    for (index, guarding) in GUARDS.into_iter().enumerate() {
+        let load = users.reserve("ann");
+        drop(guarding(&users).begin().await.cancel_on_drop());
+        assert!(!load.fill_with_options(UNCOMMITTED, &attachments()), "guard {index}");
+    }
+    let load = users.reserve("ann");
+    users.begin_write("ann").await.unwrap().cancel();
+    assert!(!load.fill(UNCOMMITTED));
+}
+
+#[tokio::test]
+async fn load_that_omits_its_tags_does_not_outlive_a_cancelled_tag_guard() {
+    let users = users().await;
+    let guard = users.invalidate_tag("staff").begin().await;
+    let in_flight = users.reserve("bob");
+    assert!(users.reserve("ann").fill_with_options(UNCOMMITTED, &EntryOptions::new()));
+    drop(guard.cancel_on_drop());
+    assert!(!in_flight.fill_with_options(UNCOMMITTED, &EntryOptions::new()));
+    assert_eq!(users.get("ann"), None);
+}
+
+#[tokio::test]
 async fn plain_load_in_the_task_of_a_tag_guard_is_not_stored() {
     use Loading::{GetOrLoad, GetOrLoadStale, ReadThrough, Reservation};
     for plain in [ReadThrough, GetOrLoad, GetOrLoadStale, Reservation] {

@@ -335,6 +335,14 @@ impl Fence {
         self.stamp_tag(tag);
     }
 
+    /// Rejects all loads in flight, but keeps the entries.
+    pub(super) fn refuse_all(&self) {
+        let mut pending = self.pending();
+        let seq = self.advance();
+        pending.refuse_loads(seq.0);
+        self.latest_prefix.store(seq.0, Release);
+    }
+
     /// The caller must hold the lock for bulk invalidations.
     fn stamp_tag(&self, tag: u32) -> FenceSeq {
         let seq = self.advance();

@@ -48,7 +48,8 @@ pub(super) struct PendingInvalidations {
     /// Invalidations up to this number are swept. Their prefixes and patterns are kept only for
     /// in-flight loads.
     swept: u64,
-    /// The highest fence number of any swept prefix or pattern that has been discarded.
+    /// The highest fence number of any swept prefix or pattern that has been discarded, or of a
+    /// refusal of all loads.
     forgotten: u64,
 }
 
@@ -139,6 +140,11 @@ impl PendingInvalidations {
     /// newer than the load covered its key.
     pub(super) fn key_since_load(&self, key: &[u8], start_seq: u64) -> bool {
         self.forgotten > start_seq || self.key_since(key, start_seq)
+    }
+
+    /// Makes every load that began before `seq` count as covered.
+    pub(super) const fn refuse_loads(&mut self, seq: u64) {
+        self.forgotten = seq;
     }
 
     /// Starts a sweep that will remove the entries covered by all current invalidations, whose

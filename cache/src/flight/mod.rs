@@ -116,7 +116,7 @@ pub enum HedgeLimit {
 pub enum Privacy {
     /// Its value is for every caller.
     Shared,
-    /// That holds unless it can name no tags, and the cache's count of failed transactions, which it
+    /// That holds unless it names no tags, and the cache's count of failed transactions, which it
     /// carries, has changed when it ends.
     Watched(u32),
     /// Like `Watched`, but it also depends on the tags that the load returns.

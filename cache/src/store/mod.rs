@@ -234,6 +234,13 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
     }
 
+    /// Rejects all loads in flight, but keeps the entries.
+    pub fn refuse_all_loads(&self) {
+        if self.is_here() {
+            self.fence.refuse_all();
+        }
+    }
+
     /// Invalidates all entries in constant time.
     pub fn clear(&self) {
         self.flush(&ShardSet::ALL);
