@@ -208,8 +208,8 @@ class Transaction:
         self.is_open, self._writer = False, None
         if not self.pending:
             return None
-        for change in self.pending.copy() if is_rolled_back else ():
-            change.has_failed = True
+        for change in self.pending.copy():
+            change.has_failed |= is_rolled_back
         if is_rolled_back and not self.may_have_committed:
             may_be_cached = self.has_written or self.doubt
             for change in self.pending.copy():

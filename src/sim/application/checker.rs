@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::database::Failure;
 use super::plan::{MS, Plan, Repeat, SECOND, SLOW_QUERY};
 use super::schema::{Kind, Row, UNCOMMITTED, Value, Way, team};
-use super::service::Connection;
 use crate::sim::links::nanos;
 
 /// The documented seconds after which a write with an unknown outcome is published again.
@@ -96,6 +95,15 @@ pub(super) struct Read {
     pub(super) value: Value,
     /// Whether the call may accept a value that was loaded without its tag.
     pub(super) is_plain: bool,
+}
+
+/// The connection of an open transaction.
+#[derive(Clone, Copy)]
+pub(super) struct Connection {
+    /// The index of its change.
+    pub(super) change: usize,
+    /// Whether it has moved out of the task that began the write.
+    pub(super) is_spawned: bool,
 }
 
 pub(super) struct Checker {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::checker::{Caller, Read};
+use super::checker::{Caller, Connection, Read};
 use super::context::Context;
 use super::costs::{Call, OnDrop, Query};
 use super::plan::{LOAD_TIMEOUT, MS, Repeat, SECOND};
@@ -30,15 +30,6 @@ pub(super) enum Role {
     Job,
     /// A server that only reads, and stands in for 0.1.3: it has no repeats and no time to live.
     Released,
-}
-
-/// The connection of an open transaction.
-#[derive(Clone, Copy)]
-pub(super) struct Connection {
-    /// The index of its change.
-    pub(super) change: usize,
-    /// Whether it has moved out of the task that began the write.
-    pub(super) is_spawned: bool,
 }
 
 pub(super) struct Service {

@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::checker::Connection;
 use super::database::Failure;
 use super::plan::{MS, Plan, Repeat, SECOND};
 use super::schema::{CACHES, Kind, Row, Value, Way, team, team_name};
-use super::service::{Connection, Role, Service};
+use super::service::{Role, Service};
 use crate::cache::{GroupWrite, Write, WriteError, Written};
 use crate::ops::Invalidate;
 use crate::sim::links::nanos;
