@@ -29,6 +29,8 @@ pub(super) struct Query {
     /// `None` if it hangs.
     pub(super) takes: Option<Duration>,
     pub(super) dropped: Option<Duration>,
+    /// Whether it has returned, instead of being cancelled.
+    pub(super) has_returned: bool,
 }
 
 /// A run of a loader of the inner cache. Reservations have none.
@@ -120,7 +122,7 @@ impl Costs {
     fn limit(&self, read: Call, now: Duration) -> Option<Duration> {
         let (cache, mut times, mut cancelled) = (self.plan.caches[0], Vec::new(), Duration::ZERO);
         let has_timeout = |it: &Query| self.plan.limits_loads || it.owner.is_none();
-        for query @ &Query { call, owner, takes, dropped } in &self.queries {
+        for query @ &Query { call, owner, takes, dropped, has_returned } in &self.queries {
             if call.row != read.row
                 || call.service != read.service && !cache.shares_loads
                 || dropped.is_some_and(|dropped| dropped < read.began && !cache.shares_loads)
@@ -133,8 +135,11 @@ impl Costs {
                 None if owner == Some(read.began) => return None,
                 None => self.hedge_delay(call),
             };
+            // A hung query never returns, so only its time tells whether it was cut short.
+            let is_cancelled =
+                |ran| if takes.is_some() { !has_returned } else { ran < time * 9 / 10 };
             match dropped.map(|dropped| dropped - call.began) {
-                Some(ran) if ran < time * 9 / 10 && call.began + ran < now => cancelled += ran,
+                Some(ran) if is_cancelled(ran) && call.began + ran < now => cancelled += ran,
                 _ => times.push(time),
             }
         }

@@ -356,9 +356,11 @@ impl Service {
         let context = &self.context;
         let call = Call { service: self.id, row, began: context.now() };
         let index = lock(&context.costs).queries.len();
-        lock(&context.costs).queries.push(Query { call, owner, takes, dropped: None });
+        let query = Query { call, owner, takes, dropped: None, has_returned: false };
+        lock(&context.costs).queries.push(query);
         let _logged = OnDrop(|| lock(&context.costs).queries[index].dropped = Some(context.now()));
         self.sleep(takes.unwrap_or(Duration::MAX)).await;
+        lock(&context.costs).queries[index].has_returned = true;
     }
 }
 

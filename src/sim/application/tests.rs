@@ -38,6 +38,12 @@ fn joiners_of_a_large_mesh_leave_nothing_stale() {
     assert_pass((0..).filter(|&seed| Plan::new(seed).peers == PEERS_MAX).take(1));
 }
 
+/// A read is refused one load, and the next is cancelled just before it would have returned.
+#[test]
+fn query_that_is_cancelled_late_is_not_one_of_a_reads_two_loads() {
+    assert_eq!(check(Plan::new(102_186), None), [""; 0]);
+}
+
 /// One hedge is not needed after all, and another takes over from a `fetch`.
 #[test]
 fn hedge_that_ends_at_once_leaves_the_budget_to_other_keys() {
