@@ -108,8 +108,8 @@ pub(crate) struct Clock {
     base: u64,
     /// The coarse clock's value when the precise clock was last published.
     last_coarse: AtomicU64,
-    /// The latest tick that can have been reached while the coarse clock keeps that value: the
-    /// published time plus [`COARSE_STALL_MAX`], which hits then need not add. Never decreases.
+    /// An upper bound on the time while the coarse clock equals `last_coarse`: the published time plus
+    /// [`COARSE_STALL_MAX`]. Storing the sum saves each hit an addition. Never decreases.
     latest_tick: AtomicU32,
 }
 
@@ -144,8 +144,8 @@ impl Clock {
     /// [`now_for`](Self::now_for) must decide.
     #[inline]
     pub(crate) fn is_well_before(&self, deadline: Tick) -> bool {
-        // See `now_with_coarse` for the orderings. A simulated source publishes no coarse value, so it
-        // needs no test of its own.
+        // See `now_with_coarse` for the orderings. A simulated source never sets `last_coarse`, so
+        // the comparison fails for it.
         system_coarse().is_some_and(|coarse| coarse == self.last_coarse.load(Acquire))
             && self.latest_tick.load(Relaxed) < deadline.0
     }

@@ -16,7 +16,7 @@ export class Guard {
   #keyLoads: Map<string, number> | undefined;
   /** The loads of all other keys that it covers. */
   #otherLoads = 0;
-  /** The keys that were loaded without tags, which hides whether the write's tags cover them. */
+  /** The keys that were loaded without tags. Any of them may belong to one of the write's tags. */
   #untagged: Changes | undefined;
 
   /** Counts a load outside the write's context. Returns whether it may not be stored or shared. */

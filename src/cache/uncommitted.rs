@@ -112,7 +112,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     fn refuse_loads(&self, guarded: &Guarded) {
         guarded.hashes.iter().for_each(|&hash| self.store.refuse_loads(KeyHash(hash)));
         guarded.tags.iter().for_each(|&tag| self.store.refuse_loads_with_tag(tag));
-        // The keys of reservations are listed nowhere, so none can be matched.
+        // The cache has no list of its reservations, so it cannot match their keys.
         if guarded.prefix.is_some() || guarded.pattern.is_some() {
             self.store.refuse_all_loads();
         }

@@ -394,7 +394,8 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// Ends the write without invalidating anything.
     ///
     /// Call this only if the source has not changed and will not, as after a rollback or a refused
-    /// connection. If in doubt, drop the write.
+    /// connection. If in doubt, drop the write. Loads of the key that overlap the write may have read
+    /// its transaction, so their values are not kept.
     pub fn cancel(mut self) {
         self.0.cancel();
     }

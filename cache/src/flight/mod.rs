@@ -116,10 +116,10 @@ pub enum HedgeLimit {
 pub enum Privacy {
     /// Its value is for every caller.
     Shared,
-    /// That holds unless it names no tags, and the cache's count of failed transactions, which it
-    /// carries, has changed when it ends.
+    /// It began during the guard of a tag, when this many such guards had failed. Its value is shared,
+    /// unless it has no tags and another guard fails before the load ends.
     Watched(u32),
-    /// Like `Watched`, but it also depends on the tags that the load returns.
+    /// Like `Watched`, but its value is also private if it has the tag of an open guard.
     IfTagged(u32),
     /// Its value is only for its own caller.
     Private,

@@ -260,7 +260,8 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// - If the guard is dropped unfinished, it is published again over 36 seconds, like a
     ///   [dropped write](crate::Write#dropping).
     /// - [Loads](crate::Write#loads-during-a-write) of its keys, or that return its tag, do not
-    ///   outlive it. If a tag's guard is cancelled or dropped, neither do loads that name no tags.
+    ///   outlive it. Cancelling or dropping a tag's guard also removes the values without tags whose
+    ///   loads began or ended during it.
     ///
     /// A guard that fails for lack of queue capacity returns the error, and then counts as dropped.
     /// Use [`check`](Self::check) to find invalid arguments before the commit.
